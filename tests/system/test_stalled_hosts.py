@@ -24,7 +24,7 @@ for each in 1 2 3 4; do while :; do :; done & done
 until [ -e /tmp/memory ]; do sleep 0.2; done
 exec dd if=/dev/zero of=/dev/null bs=1024M count=1
 """
-FINISHES_A_JOB = "trap 'sleep 1; wget -T 3 -O- http://web:8000/; exit' TERM; sleep 7d & wait"
+FINISHES_A_JOB = "trap 'sleep 1; wget -O- http://web:8000/; exit' TERM; sleep 7d & wait"
 
 
 def test_a_pause_of_the_host_with_redis_loses_nothing_and_leaves_no_client_deaf(tmp_path: Path) -> None:
