@@ -13,6 +13,7 @@ from daemon.operations.maintenance.steps import HEALTHY_MS_MIN
 from proto.maintenance_pb2 import Maintenance
 from proto.rules.levels import PATCHING_LEVEL
 from tests.simulated.alerts import Watch
+from tests.simulated.releases.apps import compose, service
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.kernel.traffic import Load
 
@@ -195,6 +196,27 @@ def test_a_held_package_does_not_stop_the_run_and_raises_an_alert(single: Cluste
     packages.held.clear()
     single.fairway("maintenance", "run", "--patch")
     watch.all_resolve()
+
+
+def test_a_vendors_source_that_is_down_does_not_keep_a_kernel_from_running(single: Cluster) -> None:
+    offer(single, KERNEL)
+    packages = single.hosts[0].kernel.system.packages
+    packages.is_source_down = True
+    schedule_soon(single, "--patch")
+    run = scheduled_run(single)
+    assert run.state == Maintenance.STATE_DONE and KERNEL.endswith(packages.running_kernel)
+    assert "a package source is down" in run.hosts[0].message
+
+
+@pytest.mark.parametrize("runs_s", [3, 15])
+def test_a_service_that_was_crashing_before_does_not_stop_the_run(
+    single: Cluster, monkeypatch: pytest.MonkeyPatch, runs_s: int
+) -> None:
+    monkeypatch.setattr("daemon.operations.maintenance.steps.HEALTHY_MS_MIN", HEALTHY_MS_MIN)
+    single.load_image()
+    single.deploy(compose({"flaky": service(1, f"sleep {runs_s}; exit 1", restart="always")}), "--detach")
+    single.wait(lambda: any(task.attempt for task in single.serving("shop/flaky")), "it runs again")
+    single.fairway("maintenance", "run", "--patch")
 
 
 def test_an_app_that_a_patch_breaks_stops_the_run_until_it_is_well(

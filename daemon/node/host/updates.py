@@ -89,6 +89,13 @@ def security_packages(listing: str) -> list[str]:
     return sorted(set(_SECURITY.findall(listing)) - {"fairway"})
 
 
+def security_source_files() -> list[str]:
+    """Returns the files of apt's sources that name a security archive. Raises OSError, SubprocessError."""
+    listing = query_packages("apt-get", "indextargets", "--format", "$(SUITE) $(SOURCESENTRY)")
+    entries = (line.partition(" ") for line in listing.splitlines())
+    return sorted({place.rpartition(":")[0] for suite, _, place in entries if suite.endswith("-security")})
+
+
 def held_packages() -> list[str]:
     """Returns the packages that `apt-mark hold` keeps as they are. Raises OSError, SubprocessError."""
     return [name.partition(":")[0] for name in query_packages("apt-mark", "showhold").split()]

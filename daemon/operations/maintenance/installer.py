@@ -1,7 +1,8 @@
 """Installs the updates of this host with apt, while its tasks keep running. This is the action of `--patch`.
 
-It is a program of its own, started by supervisor.py. Its output goes to the log of the run, and its exit status is 0
-or a `Failure`. It needs no third-party library, and imports everything first, since an update may replace Python.
+It is a program of its own, started by supervisor.py. Its output goes to the log of the run. Its exit status is 0,
+SOURCE_IS_DOWN or a `Failure`. It needs no third-party library, and imports everything first, since an update may
+replace Python.
 """
 
 from __future__ import annotations
@@ -17,12 +18,13 @@ import sys
 import time
 from pathlib import Path
 
-from daemon.node.host.updates import query_packages, replaced_libraries
+from daemon.node.host.updates import query_packages, replaced_libraries, security_source_files
 
 LOCK_WAIT_S_MAX = 1200  # in all; unattended-upgrades may have much to do
 LOCK_POLL_S = 0.5
 TRIES_MAX = 5  # of a command that loses the race for a lock
 SYSTEMCTL_S_MAX = 120
+SOURCE_IS_DOWN = 20  # the exit status of a patch that has succeeded without a source that has no security archive
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
 # No task and no connection notices a restart of these. That is not true of fairwayd, which answers the DNS queries of
 # tasks, nor of D-Bus, Docker, network managers, firewalls and whatever else an operator runs.
@@ -61,7 +63,7 @@ class Failure(enum.IntEnum):
 FAILURE_MESSAGES: dict[int, str] = {
     Failure.NO_APT: "it has no apt-get; patch this host with --command",
     Failure.LOCKED: f"another program has held the lock of apt or dpkg for {LOCK_WAIT_S_MAX // 60} min",
-    Failure.LISTS: "apt could not fetch all package lists, so updates may be missing",
+    Failure.LISTS: "apt could not fetch all package lists, so security updates may be missing",
     Failure.INSTALLATION: "apt could not install the updates",
     Failure.RESTART: "a service did not restart with its updated libraries",
 }
@@ -111,15 +113,15 @@ def _held_lock() -> str:
     return ""
 
 
-def patch() -> Failure | None:
-    """Installs all updates that remove no package. Raises StillLocked."""
+def patch() -> int:
+    """Installs all updates that remove no package, and returns the exit status. Raises StillLocked."""
     if shutil.which("apt-get") is None:
         return Failure.NO_APT
     packages = PackageManager()
     # If these repairs fail, a newer version may still mend the package. The upgrade has the last word.
     packages.run("dpkg", "--force-confold", "--configure", "--pending")
     # One source that is down must not keep the updates of the others from being installed.
-    has_lists = packages.run(*_APT, "--option=APT::Update::Error-Mode=any", "update")
+    status = _fetch_lists(packages)
     packages.run(*_APT, "--no-remove", "--fix-broken", "install")
     _remove_old_kernels(packages)
     # A kernel comes under a new package name. Unlike dist-upgrade, this never removes a package to make way.
@@ -127,7 +129,21 @@ def patch() -> Failure | None:
         return Failure.INSTALLATION
     if not _restart_services():
         return Failure.RESTART
-    return None if has_lists else Failure.LISTS
+    return status
+
+
+def _fetch_lists(packages: PackageManager) -> int:
+    """Updates the package lists, and returns an exit status. Only a failure beside a security archive is fatal."""
+    update = (*_APT, "--option=APT::Update::Error-Mode=any", "update")
+    if packages.run(*update):
+        return 0
+    try:
+        files = security_source_files()
+    except subprocess.SubprocessError:
+        return Failure.LISTS
+    alone = ("--option=Dir::Etc::SourceParts=-", "--option=APT::Get::List-Cleanup=false")
+    are_fetched = all(packages.run(*update, *alone, f"--option=Dir::Etc::SourceList={file}") for file in files)
+    return SOURCE_IS_DOWN if files and are_fetched else Failure.LISTS
 
 
 def _keep_fairway() -> list[str]:
@@ -172,6 +188,6 @@ def _say(line: str) -> None:
 
 def main() -> int:
     try:
-        return patch() or 0
+        return patch()
     except StillLocked:
         return Failure.LOCKED

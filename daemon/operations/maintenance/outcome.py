@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from daemon.state.budget import budget_status
 from daemon.state.services import is_job
@@ -14,18 +14,26 @@ from raft.store import Store
 from spec.formatting import names_text, plural
 
 PACKAGES_SHOWN_MAX = 8
+RECOVERED_MS_MIN = 60_000  # until a task that follows a failed one counts as healthy before a patch
 _FAILING = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # such a task may get traffic for want of a better one
 
 
-def healthy_counts(store: Store, node_id: str) -> list[HealthyCount]:
+def healthy_counts(store: Store, node_id: str, now_unix_ms: int) -> list[HealthyCount]:
     """Counts the healthy tasks of each service, for the apps that have a task on the host.
 
-    Isolated tenants are left out, since a failing app of theirs must not keep the cluster from being patched.
+    Isolated tenants are left out, and so are tasks that may be between two crashes. Neither must keep the cluster from
+    being patched.
     """
+
+    def stable_tasks(service: objects.Service) -> Iterator[objects.Task]:
+        for task in store.table(objects.Task).by("service", service.meta.id):
+            if not task.attempt or task.meta.updated_unix_ms + RECOVERED_MS_MIN <= now_unix_ms:
+                yield task
+
     tasks = store.table(objects.Task).by("node", node_id)
     apps = {(task.meta.tenant, task.app) for task in tasks if alive(task)}
     counts = [
-        HealthyCount(service_id=service.meta.id, count=_healthy_count(store, service))
+        HealthyCount(service_id=service.meta.id, count=_healthy_count(stable_tasks(service)))
         for app in apps
         for service in store.table(objects.Service).by("app", app)
         if not is_job(service.spec) and isolated_tenant(store, service.meta.tenant) is None
@@ -40,15 +48,14 @@ def worse_service(store: Store, nodes: Mapping[str, objects.Node], before: Itera
         if service is None or service.removing or service.stopped:
             continue
         tasks = store.table(objects.Task).by("service", entry.service_id)
-        count = _healthy_count(store, service)
+        count = _healthy_count(tasks)
         if count < min(entry.count, budget_status(service, tasks, nodes).wanted):
             healthy = plural(entry.count, "healthy task")
             return f"{name_in_cluster(service)} had {healthy} before the patch, and has {count}"
     return ""
 
 
-def _healthy_count(store: Store, service: objects.Service) -> int:
-    tasks = store.table(objects.Task).by("service", service.meta.id)
+def _healthy_count(tasks: Iterable[objects.Task]) -> int:
     return len({task.slot for task in tasks if _is_healthy(task)})
 
 

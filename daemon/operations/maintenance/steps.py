@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from daemon.node.host.conditions import BLOCKING, blocking_conditions
-from daemon.operations.maintenance.installer import FAILURE_MESSAGES
+from daemon.operations.maintenance.installer import FAILURE_MESSAGES, SOURCE_IS_DOWN
 from daemon.operations.maintenance.outcome import (
     healthy_counts,
     patch_warning,
@@ -149,7 +149,7 @@ class HostStepper:
         elif step == UNCORDON:
             release(self.draft, self.run, host)
         elif step == ACTION and self.run.spec.patch and not host.healthy_before:  # a retry keeps the first count
-            host.healthy_before.extend(healthy_counts(self.draft.store, host.node_id))
+            host.healthy_before.extend(healthy_counts(self.draft.store, host.node_id, now))
         elif step == CONFIRM:
             host.healthy_since_unix_ms = 0
 
@@ -262,9 +262,14 @@ class HostStepper:
             return Outcome("it was stopped at the deadline", failed=True)
         if status.exit_code < 0:
             return Outcome(f"it was ended by signal {-status.exit_code}", failed=True)
-        if self.run.spec.patch and step_of(self.host) == ACTION and status.exit_code in FAILURE_MESSAGES:
-            logs = f"fairway maintenance logs {self.run.meta.name} --host {self.host.name}"
-            return Outcome(f"{FAILURE_MESSAGES[status.exit_code]}; see `{logs}`", failed=True)
+        if self.run.spec.patch and step_of(self.host) == ACTION:
+            advice = f"see `fairway maintenance logs {self.run.meta.name} --host {self.host.name}`"
+            self.host.warning = ""
+            if status.exit_code in FAILURE_MESSAGES:
+                return Outcome(f"{FAILURE_MESSAGES[status.exit_code]}; {advice}", failed=True)
+            if status.exit_code == SOURCE_IS_DOWN:
+                self.host.warning = f"a package source is down, so its updates are missing; {advice}"
+                return None
         return Outcome(f"it exited with status {status.exit_code}", failed=True) if status.exit_code else None
 
     def recheck(self) -> Outcome | None:
@@ -347,8 +352,10 @@ class HostStepper:
             return Outcome(reason, failed=True)
         if host.healthy_before and now - host.healthy_since_unix_ms < HEALTHY_MS_MIN:
             return Outcome(f"its apps must stay healthy for {duration_text(HEALTHY_MS_MIN)}")
-        host.warning = patch_warning(self.answer)
-        return self._not_working()
+        if waiting := self._not_working():
+            return waiting
+        host.warning = "; ".join(filter(None, (host.warning, patch_warning(self.answer))))
+        return None
 
 
 def _calls_for_reboot(spec: MaintenanceSpec, reply: VerifyHostReply) -> bool:

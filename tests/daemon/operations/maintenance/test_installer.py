@@ -172,14 +172,20 @@ def test_a_held_package_stays_and_is_told_from_other_pending_ones(server: Server
     assert server.ask("[security_updates(), held_packages()]") == [["tool"], ["tool"]]
 
 
-def test_a_source_that_is_down_fails_the_patch_after_the_other_updates(server: Server) -> None:
+@pytest.mark.parametrize(
+    ("file", "status"), [("sources.list", Failure.LISTS), ("sources.list.d/vendor.list", installer.SOURCE_IS_DOWN)]
+)
+def test_a_source_that_is_down_fails_the_patch_only_beside_the_security_archive(
+    server: Server, file: str, status: int
+) -> None:
     server.repository.add("tool", "1")
     server.install("tool")
     server.repository.add("tool", "2")
-    with (server.root / "etc/apt/sources.list").open("a") as sources:
+    (server.root / "etc/apt/sources.list.d").mkdir()
+    with (server.root / "etc/apt" / file).open("a") as sources:
         sources.write("deb [trusted=yes] http://127.0.0.1:9/ ./\n")  # in the root's own network namespace
     server.run("apt-get update")  # apt alone only warns
-    server.run(PATCH, Failure.LISTS)
+    server.run(PATCH, status)
     assert server.versions() == {"tool": "2"}
 
 

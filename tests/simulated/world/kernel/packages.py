@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from daemon.node.host.updates import RebootNeeds
-from daemon.operations.maintenance.installer import Failure
+from daemon.operations.maintenance.installer import SOURCE_IS_DOWN, Failure
 
 if TYPE_CHECKING:
     from tests.simulated.world.host import Host
@@ -21,6 +21,7 @@ class Packages:
         self.held: set[str] = set()
         self.kept_back: set[str] = set()  # by apt, without an error
         self.failing: set[str] = set()
+        self.is_source_down = False  # one without a security archive
         self.boots_newest_kernel = True
         self.running_kernel = "6.1.0-1-amd64"
         self.newest_kernel = self.running_kernel
@@ -35,7 +36,9 @@ class Packages:
                 self.newest_kernel = name.removeprefix(KERNEL_PREFIX)
             elif name.startswith("lib"):
                 self._old_libraries.add(f"{name}.so")
-        return Failure.INSTALLATION if self.offered & self.failing else 0
+        if self.offered & self.failing:
+            return Failure.INSTALLATION
+        return SOURCE_IS_DOWN if self.is_source_down else 0
 
     def reboot_needs(self) -> RebootNeeds:
         newer = self.newest_kernel if self.newest_kernel != self.running_kernel else ""
