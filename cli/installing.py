@@ -22,6 +22,7 @@ from cli.transport.ssh_scripts import POLL_S, Script, report
 from proto.formats.packages import BUILD_SCRIPT, BUILT_ON_HOST, DEB_MAGIC
 from proto.rules.addresses import address_in
 from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
+from proto.rules.host_names import node_name_from_hostname
 from proto.rules.levels import FEATURE_LEVEL
 
 INSTALL_SECONDS_MAX = 1800
@@ -57,6 +58,7 @@ start() {{ systemctl is-active --quiet fairwayd || systemctl start fairwayd; }}
 _OWN_SETTINGS = "grep -sE '^[^#]*(port|advertise_address|listen_address|public_address) *=' /etc/fairway/fairwayd.toml"
 _LOOK = f"""{requirements.FACTS_SCRIPT}
 {report("settings", f"$({_OWN_SETTINGS} | wc -l)")}
+[ -e /etc/fairway ] || [ -e /var/lib/fairway ] || {report("hostname", "$(uname -n)")}
 state=$(dpkg-query -W -f '${{db:Status-Status}}' fairway 2>/dev/null || true)
 [ "$state" = installed ] || [ -x /usr/local/bin/fairwayd ] || exit {_EXIT_ABSENT}
 {_START}"""
@@ -140,6 +142,7 @@ class Server:
     address: str  # the server's address in the SSH connection, or ""
     is_installed: bool = True  # and fairwayd runs
     has_own_settings: bool = False  # its fairwayd.toml sets ports or addresses
+    default_name: str = ""  # its name as a host; empty if its settings or an earlier state may give it another
 
 
 def source_of(place: str, key_file: str) -> Source | None:
@@ -245,7 +248,7 @@ class Installer:
         builds = self._source is None or bool(self._source.version)
         if problems := list(requirements.unmet(facts, builds=builds)):
             raise CommandFailed(_operation(url), "\n".join(problems))
-        return server
+        return replace(server, default_name=node_name_from_hostname(facts["hostname"]) if "hostname" in facts else "")
 
     def install(self, servers: Sequence[Server]) -> tuple[list[Server], list[CommandFailed]]:
         """Installs and starts fairwayd on the servers that lack it, side by side.

@@ -1,10 +1,11 @@
-"""Checks that `host add --name` can take effect."""
+"""Checks that new hosts get the names that were asked for, and names of their own."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
-from cli.failure import EXIT_USAGE, CommandFailed
+from cli.failure import EXIT_USAGE, CommandFailed, raise_all
+from cli.installing import Server
 from proto.objects_pb2 import Node
 
 
@@ -26,3 +27,26 @@ def require_name_applies(operation: str, name: str, nodes: Iterable[Node], node_
     if name and replaced and replaced != name:
         problem = f"a host that replaces {replaced} takes its name, so it cannot be called {name}; leave out --name"
         raise CommandFailed(operation, problem, EXIT_USAGE)
+
+
+def require_free_names(servers: Sequence[Server], nodes: Iterable[Node], given_name: str = "") -> None:
+    """Raises CommandFailed if a new server would get a name that is taken. `given_name` is for a single server."""
+    members = {node.meta.name for node in nodes}
+    claimants: dict[str, str] = {}  # the first server that wants each name
+    failures = []
+    for server in servers:
+        if not server.default_name:
+            continue
+        name = given_name or server.default_name
+        own_name = f"`fairway host add {server.given} --name NAME`"
+        if name in members:
+            problem = (
+                f"the cluster has a host named {name} already. Give this server another name with {own_name}. If it is "
+                f"that host after a reinstallation, run `fairway host add {server.given} --replace {name}`"
+            )
+        elif (first := claimants.setdefault(name, server.given)) != server.given:
+            problem = f"it is called {name}, like {first}. Leave it out for now, and then add it with {own_name}"
+        else:
+            continue
+        failures.append(CommandFailed(f"add {server.given}", problem))
+    raise_all(failures)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from cli import contexts, installing
 from cli.commands import port_check
 from cli.commands.cluster import initialise_request
-from cli.commands.host_names import require_name_applies
+from cli.commands.host_names import require_free_names, require_name_applies
 from cli.connection import Cluster
 from cli.failure import CommandFailed, raise_all
 from cli.transport.targets import Target
@@ -60,6 +60,7 @@ def check_for_init(
     servers: Sequence[installing.Server], connection_to: _ConnectionTo, options: argparse.Namespace
 ) -> None:
     """Raises CommandFailed if the servers could not form one cluster."""
+    require_free_names(servers, ())
     first = servers[0]
     if first.is_installed:  # else it may turn out to hold the state of the others' cluster
         require_one_cluster(servers, connection_to, options.name)
@@ -93,6 +94,8 @@ def check_for_add(
         if not status.cluster_id:
             outsiders.append(server)
     raise_all(failures)
+    if not options.replace:
+        require_free_names(servers, state.nodes, options.name)
     if not options.no_port_check:
         role = "worker" if options.replace else options.role  # a worker's ports are needed in either role
         port_check.check_joining(_newcomers(outsiders, len(voters_in(state)), role, options.address), cluster, state)

@@ -12,11 +12,13 @@ from pathlib import Path
 import pytest
 
 from cli import installing
+from cli.commands.host_names import require_free_names
 from cli.failure import CommandFailed
 from cli.main import main
 from cli.servers import requirements
 from cli.transport.ssh_scripts import one_line
 from proto.formats.packages import DEB_MAGIC
+from proto.objects_pb2 import Meta, Node
 from tests.cli.conftest import Ended
 
 KEY = b"-----BEGIN PGP PUBLIC KEY BLOCK-----\n\nAAAA\n-----END PGP PUBLIC KEY BLOCK-----\n"
@@ -31,6 +33,7 @@ echo "fairway-ssh-connection 192.0.2.1 50000 192.0.2.2 22"
 case $3 in *fairway-install*) ;; *)
     printf 'fairway-report %s\\n' "apt /usr/bin/apt-get" "systemd /run/systemd/system"
     [ "$2" != old ] || echo "fairway-report glibc glibc 2.35"
+    echo "fairway-report hostname ${2%.*}"
     exit 90 ;;
 esac
 touch "installing-$2"
@@ -142,6 +145,21 @@ def test_all_hosts_are_checked_before_any_is_installed(fairway: Callable[..., En
     assert ended.code == 1
     assert "on off: ssh failed: ssh: connect to host off" in ended.err
     assert "on old: its system is too old (glibc 2.35)" in ended.err
+
+
+@pytest.mark.usefixtures("new_servers")
+def test_servers_with_one_name_are_not_installed(fairway: Callable[..., Ended], tmp_path: Path) -> None:
+    ended = fairway("init", "debian.a", "other", "Debian.b", "--from", "fairway.deb")
+    assert not list(tmp_path.glob("installing-*"))
+    assert ended.code == 1 and "add Debian.b: it is called debian, like debian.a" in ended.err
+
+
+def test_a_new_server_needs_a_name_that_no_member_has() -> None:
+    server = installing.Server("root@new", "ssh://root@new", False, "", is_installed=False, default_name="debian")
+    members = [Node(meta=Meta(name="debian"))]
+    with pytest.raises(CommandFailed, match="`fairway host add root@new --name NAME`"):
+        require_free_names([server], members)
+    require_free_names([server], members, "second")
 
 
 @pytest.mark.usefixtures("new_servers")

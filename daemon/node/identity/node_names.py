@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-NAME_CHARACTERS_MAX = 63
+from proto.rules.host_names import NAME_CHARACTERS_MAX
+
 LABELS_MAX = 64
 LABEL_CHARACTERS_MAX = 256
 
@@ -27,12 +28,6 @@ def node_name_error(name: str) -> str | None:
             "and begin and end with a letter or digit"
         )
     return None
-
-
-def node_name_from_hostname(hostname: str) -> str:
-    """Returns the default node name: the host name in lower case with invalid characters replaced, or "host"."""
-    kept = re.sub(r"[^a-z0-9.-]", "-", hostname.lower())[:NAME_CHARACTERS_MAX].strip("-.")
-    return kept or "host"
 
 
 def labels_error(labels: Mapping[str, str]) -> str | None:

@@ -14,13 +14,14 @@ from daemon.node.identity import certificates, tokens
 from daemon.node.identity.host_port import parse_host_port
 from daemon.node.identity.identity import Identity, KnownNode, Membership, load_or_create_key
 from daemon.node.identity.keys import certificate_request_pem
-from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
+from daemon.node.identity.node_names import labels_error, node_name_error
 from daemon.node.identity.site_key import public_site_key
 from daemon.node.join_port.client import NoLeaderYet, ask
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, bundle_of, fingerprints
 from proto.process.sockets import Sockets
+from proto.rules.host_names import node_name_from_hostname
 from proto.rules.paths import AddressOf, as_given
 
 ELECTION_WAIT_S_MAX, ELECTION_PAUSE_S = 10.0, 1.0

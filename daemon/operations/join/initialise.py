@@ -18,7 +18,7 @@ from daemon.node.identity.certificates import FIRST_OPERATOR, CertificateAuthori
 from daemon.node.identity.identity import Identity, Membership
 from daemon.node.identity.key_wrapping import public_key_der
 from daemon.node.identity.network_settings import complete
-from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
+from daemon.node.identity.node_names import labels_error, node_name_error
 from daemon.node.identity.own_address import own_address
 from daemon.node.identity.sealing import new_key
 from daemon.node.identity.site_key import public_site_key
@@ -33,6 +33,7 @@ from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
 from proto.rules.addresses import host_port_text, is_loopback, is_on_internet
+from proto.rules.host_names import node_name_from_hostname
 from proto.rules.levels import FEATURE_LEVEL, RELEASES_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft.store import Store

@@ -20,7 +20,7 @@ from daemon.node.identity.identity import KNOWN_NODES_MAX
 from daemon.node.identity.key_wrapping import public_key_der, wrap
 from daemon.node.identity.keys import PublicKey, node_id_of, public_key_sha256
 from daemon.node.identity.network_settings import check_outside_pools, check_routes
-from daemon.node.identity.node_names import NAME_CHARACTERS_MAX, node_name_error, own_labels_error
+from daemon.node.identity.node_names import node_name_error, own_labels_error
 from daemon.node.known_peers import has_voter_role
 from daemon.operations.join.node_replacement import predecessor, transfer_node
 from daemon.state import site_rules as rules
@@ -29,6 +29,7 @@ from daemon.state.exposure import ENCRYPT_ADVICE, encrypts_for, exposed_address,
 from proto import host_pb2
 from proto import objects_pb2 as objects
 from proto.rules.addresses import is_on_internet
+from proto.rules.host_names import NAME_CHARACTERS_MAX
 from proto.rules.paths import inner_pool_clash, is_stretched
 from raft.store import Store
 from spec.http.service import INGRESS_LABEL

@@ -11,11 +11,11 @@ from daemon.node.host.state_advice import identity_advice, with_advice
 from daemon.node.host.view import HostView
 from daemon.node.identity.identity import KEY_FILE, Identity, IdentityBroken
 from daemon.node.identity.keys import load_private_key
-from daemon.node.identity.node_names import node_name_from_hostname
 from daemon.node.identity.repair import keep_copy, load_repaired
 from daemon.server.machine import Machine
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
 from proto.process import damaged
+from proto.rules.host_names import node_name_from_hostname
 
 logger = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from daemon.node.identity.certificates import (
 )
 from daemon.node.identity.identity import Identity, Membership, load_or_create_key
 from daemon.node.identity.key_wrapping import wrap
-from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
+from daemon.node.identity.node_names import labels_error, node_name_error
 from daemon.node.identity.site_key import public_site_key
 from daemon.node.ids import new_id
 from daemon.operations.backup.cluster.recovery_summary import as_restored, restore_plan, with_new_series
@@ -42,6 +42,7 @@ from proto.formats.backup_file import BackupBroken, check_author
 from proto.formats.passphrase import WrongPassphrase, unsealed
 from proto.process.sockets import Sockets
 from proto.rules.addresses import host_port_text
+from proto.rules.host_names import node_name_from_hostname
 from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup

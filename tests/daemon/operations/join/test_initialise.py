@@ -23,7 +23,7 @@ from daemon.node.identity.authority import open_authority
 from daemon.node.identity.certificates import PeerIdentity, PeerKind, certificate_der, load_certificate, parse_peer
 from daemon.node.identity.host_port import parse_host_port
 from daemon.node.identity.network_settings import complete, unique_local_prefix
-from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
+from daemon.node.identity.node_names import labels_error, node_name_error
 from daemon.node.identity.sealing import new_key
 from daemon.operations.join.initialise import initialise
 from net.addresses import tunnel_mac
@@ -31,6 +31,7 @@ from proto import control_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import ca_fingerprint
 from proto.process.sockets import Sockets
+from proto.rules.host_names import node_name_from_hostname
 from tests.daemon.small_cluster import SmallCluster, config_in, now_unix_ms
 
 
