@@ -711,6 +711,7 @@ class Node(_message.Message):
     STATE_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     STATE_MESSAGE_FIELD_NUMBER: _builtins.int
     VOTER_FIELD_NUMBER: _builtins.int
+    LENT_VOTE_FIELD_NUMBER: _builtins.int
     JOIN_PORT_FIELD_NUMBER: _builtins.int
     CONDITIONS_FIELD_NUMBER: _builtins.int
     AWAITED_UNTIL_UNIX_MS_FIELD_NUMBER: _builtins.int
@@ -752,6 +753,8 @@ class Node(_message.Message):
     """why it is down or what it lacks; empty when all is well"""
     voter: _builtins.bool
     """has a vote now"""
+    lent_vote: _builtins.bool
+    """it gave up the only vote for a reboot, and gets it back; needs feature level 18"""
     join_port: _builtins.int
     """where hosts ask to join; voters relay to the leader's"""
     awaited_until_unix_ms: _builtins.int
@@ -834,6 +837,7 @@ class Node(_message.Message):
         state_since_unix_ms: _builtins.int = ...,
         state_message: _builtins.str = ...,
         voter: _builtins.bool = ...,
+        lent_vote: _builtins.bool = ...,
         join_port: _builtins.int = ...,
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         awaited_until_unix_ms: _builtins.int = ...,
@@ -855,7 +859,7 @@ class Node(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s", "data_wait_s", b"data_wait_s", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "life", b"life", "meta", b"meta", "network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s", "address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "data_wait_s", b"data_wait_s", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "held", b"held", "join_port", b"join_port", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "was_shut_down", b"was_shut_down", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s", "address", b"address", "api_port", b"api_port", "availability", b"availability", "awaited_until_unix_ms", b"awaited_until_unix_ms", "certificate_expires_unix_ms", b"certificate_expires_unix_ms", "closed_to", b"closed_to", "conditions", b"conditions", "copies", b"copies", "cordons", b"cordons", "data_wait_s", b"data_wait_s", "description", b"description", "disk_age", b"disk_age", "disk_setback", b"disk_setback", "held", b"held", "join_port", b"join_port", "lent_vote", b"lent_vote", "life", b"life", "meta", b"meta", "missed", b"missed", "network", b"network", "public_address", b"public_address", "public_key", b"public_key", "public_key_sha256", b"public_key_sha256", "public_port", b"public_port", "raft_port", b"raft_port", "refused_address", b"refused_address", "refused_address_reason", b"refused_address_reason", "remove_after_ms", b"remove_after_ms", "reserved_for", b"reserved_for", "role", b"role", "site_key", b"site_key", "state", b"state", "state_message", b"state_message", "state_since_unix_ms", b"state_since_unix_ms", "voter", b"voter", "was_shut_down", b"was_shut_down", "wrapped_cluster_key", b"wrapped_cluster_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__data_wait_s: _TypeAlias = _typing.Literal["data_wait_s"]  # noqa: Y015
     _WhichOneofArgType__data_wait_s: _TypeAlias = _typing.Literal["_data_wait_s", b"_data_wait_s"]  # noqa: Y015

@@ -6,6 +6,8 @@ import logging
 
 import trio
 
+from daemon.leader.context import VoterContext
+from daemon.node.errors import Refused
 from daemon.node.process.systemd import notify
 from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.assembly.parts import Parts
@@ -17,6 +19,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.2
 LEADERLESS_S_MAX = 10.0  # longer than an election; when all hosts shut down, nobody is left to move tasks
+VOTE_S_MAX = 20.0
 EXTEND_INTERVAL_S = 5.0
 SILENT_S_MAX = 60  # then systemd kills the daemon, and fairway-shutdown.service stops the remaining tasks
 
@@ -45,7 +48,24 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
         logger.info("stopping this host's tasks")
         notify("STATUS=stopping tasks")
         await parts.agent.stop_for_shutdown(began_s)
+        if parts.voter is not None and len(view.nodes) > 1:
+            await _lend_vote(parts.voter)
         nursery.cancel_scope.cancel()
+
+
+async def _lend_vote(voter: VoterContext) -> None:
+    """Moves this host's vote to another host if it is the only one, so that the cluster keeps a leader."""
+    if (term := voter.leadership.current) is None:
+        return
+    with trio.move_on_after(VOTE_S_MAX):
+        try:
+            has_moved = await term.voters.move_vote()
+        except Refused as refused:
+            logger.warning("the cluster has no leader while this host is off: %s", refused.message)
+            return
+        # The new leader needs this host to remove its vote.
+        while has_moved and voter.identity.node_id in voter.member.status().voters:  # noqa: ASYNC110 no event
+            await trio.sleep(POLL_INTERVAL_S)
 
 
 async def _keep_systemd_waiting() -> None:

@@ -141,6 +141,44 @@ def test_two_hosts_reboot_in_turn_and_keep_their_leader(pair: Cluster, options: 
     pair.poll(lambda: pair.json("maintenance", "show", host=pair["host-2"])["message"] == "2 done", "the run ends")
 
 
+def shut_down(cluster: Cluster, *hosts: Host) -> None:
+    for host in hosts:
+        host.kernel.system.shutting_down = True
+        host.stop_daemon()
+    cluster.poll(lambda: not any(host.daemon_runs for host in hosts), "the daemons have ended", 30)
+    for host in hosts:
+        host.cut_power()
+
+
+def test_the_voter_lends_its_vote_for_a_shutdown(pair: Cluster) -> None:
+    first, second = pair.hosts
+    pair.load_image()
+    pair.deploy(APP)
+    shut_down(pair, first)
+    assert raft_of(second).leads_alone
+    pair.poll(lambda: [pair.host_of(task) for task in pair.serving("site/web")] == [second] * 2, "its task moves", 120)
+    first.power_on()
+    pair.poll(lambda: raft_of(first).leads_alone, "the vote is back", 120)
+
+    pair.fairway("raft", "transfer", second.name)
+    pair.sleep(120)
+    assert raft_of(second).leads_alone
+
+
+def test_a_maintenance_run_leaves_the_vote_where_it_was(pair: Cluster) -> None:
+    for host in pair.hosts:
+        host.kernel.shell.boot_s = 20.0
+    pair.fairway("maintenance", "run", "--reboot", "--detach")
+    pair.wait(lambda: not pair.hosts[0].powered, "the voter reboots", 300)
+    pair.poll(lambda: raft_of(pair.hosts[0]).leads_alone, "the vote is back", 180)
+
+
+def test_two_hosts_that_shut_down_together_keep_the_vote_where_it_is(pair: Cluster) -> None:
+    shut_down(pair, *pair.hosts)
+    pair.hosts[0].power_on()
+    pair.poll(lambda: raft_of(pair.hosts[0]).leads_alone, "it leads without the other")
+
+
 def test_a_worker_is_promoted_first(make_cluster: Callable[..., Cluster]) -> None:
     cluster = make_cluster(hosts=1, workers=1)
     old, new = cluster.hosts

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Container
 
 import trio
 
-from daemon.leader.voters.plan import VoterStep, plan_voters, record_voters, vote_move, voter_nodes
+from daemon.leader.voters.plan import VoterStep, plan_voters, record_loan, record_voters, vote_move, voter_nodes
 from daemon.leader.voters.successor import only_voter_refusal, vote_successor
 from daemon.leader.writer import Writer
 from daemon.node.errors import Kind, Refused
@@ -200,6 +200,7 @@ class VoterController:
     async def _change(self, step: VoterStep) -> None:
         if step.add is not None and step.hand_over:
             await self._require_caught_up(step.add)
+            await self._writer.commit(lambda draft: record_loan(draft, self._member.settings.node_id))
         logger.info("voters: %s", step.message)
         with trio.fail_after(CHANGE_TIMEOUT_S):
             if step.add is not None:

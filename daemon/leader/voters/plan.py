@@ -13,7 +13,8 @@ largest of 1, 3 and 5 that the hosts of role voter allow. The rules, in order:
 - voters move if zones are uneven by two or more;
 - a host that does not receive the log counts as down, so that it blocks no other newcomer;
 - the only voter, once drained, gives an active host a vote and hands over to it. The new leader then finds two voters
-  where one is enough. So does any leader after an interruption, which ends or undoes the move.
+  where one is enough. So does any leader after an interruption, which ends or undoes the move;
+- a host that gave up the only vote for a reboot gets it back, so that operators know which host the cluster needs.
 
 Each step is committed before the next is planned.
 """
@@ -25,14 +26,18 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from daemon.leader.feature_level.plan import supported_level
-from daemon.leader.voters.successor import vote_successor
+from daemon.leader.voters.successor import is_away_for_a_while, vote_successor
 from daemon.node.errors import Refused
 from daemon.state.draft import Draft
+from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from proto import objects_pb2 as objects
+from proto.rules.levels import PATCHING_LEVEL
 from proto.rules.voters import wanted_count
+from raft.cluster_level import feature_level_of
 from raft.store import Store
 
 ZONE_LABEL = "zone"
+LENDER_READY_MS_MIN = 60_000  # before it gets its vote back
 
 
 @dataclass(frozen=True)
@@ -72,7 +77,7 @@ def plan_voters(
     if handed is not None:
         return handed
     plan = _Plan(known, current, leader_id, now_unix_ms - replace_ms, level)
-    return plan.grow() or plan.shrink() or plan.replace() or plan.spread() or plan.move_vote()
+    return plan.grow() or plan.shrink() or plan.replace() or plan.spread() or plan.move_vote(now_unix_ms)
 
 
 def vote_move(leader: objects.Node, successor: objects.Node) -> VoterStep:
@@ -135,15 +140,17 @@ class _Plan:
             return None
         return VoterStep(f"{newcomer.meta.name} gets a vote, for zone {_zone(newcomer)} has too few", add=newcomer)
 
-    def move_vote(self) -> VoterStep | None:
-        """Moves the vote of the only voter if that host is drained."""
+    def move_vote(self, now_unix_ms: int) -> VoterStep | None:
+        """Moves the vote of the only voter if that host is drained, or if the host that lent it is back."""
         if self._current != [self._leader_id]:
             return None
         leader = self._known[self._leader_id]
+        takers = list(self._known.values())
         if leader.availability != objects.AVAILABILITY_DRAINING:
-            return None
+            ready_by_unix_ms = now_unix_ms - LENDER_READY_MS_MIN
+            takers = [node for node in takers if node.lent_vote and node.state_since_unix_ms <= ready_by_unix_ms]
         try:
-            return vote_move(leader, vote_successor(leader, self._known.values(), active_only=True, level=self._level))
+            return vote_move(leader, vote_successor(leader, takers, active_only=True, level=self._level))
         except Refused:
             return None
 
@@ -203,9 +210,21 @@ def _is_voter_node(node: objects.Node) -> bool:
 
 
 def record_voters(draft: Draft, voters: Iterable[str]) -> None:
-    """Sets `voter` on every node on which it differs from the membership."""
+    """Sets `voter` on every node on which it differs from the membership, and ends a loan that is over."""
     chosen = set(voters)
     for node in voter_nodes(draft.store, sorted(chosen)):
         if node.voter != (node.meta.id in chosen):
             changed = draft.edit(node)
             changed.voter = node.meta.id in chosen
+        if node.lent_vote and (chosen == {node.meta.id} or len(chosen) >= REDUNDANT_VOTERS_MIN):
+            draft.edit(node).lent_vote = False
+
+
+def record_loan(draft: Draft, node_id: str) -> None:
+    """Records that the only voter gets its vote back, if it gives it up for a reboot and has not borrowed it."""
+    nodes = voter_nodes(draft.store, ())
+    if feature_level_of(draft.store) < PATCHING_LEVEL or any(node.lent_vote for node in nodes):
+        return
+    for node in nodes:
+        if node.meta.id == node_id and is_away_for_a_while(node):
+            draft.edit(node).lent_vote = True
