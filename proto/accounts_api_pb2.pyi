@@ -427,7 +427,7 @@ class CheckAccessReply(_message.Message):
     allowed: _builtins.bool
     verb: _builtins.str
     reason: _builtins.str
-    """why not, or where only"""
+    """why it is denied, or where it is allowed"""
     def __init__(
         self,
         *,
@@ -482,7 +482,7 @@ Global___ReturnRevocationsReply: _TypeAlias = ReturnRevocationsReply  # noqa: Y0
 
 @_typing.final
 class ExchangeRequest(_message.Message):
-    """---- at the join port ------------------------------------------------------------------------------"""
+    """---- on the join port ------------------------------------------------------------------------------"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -57,9 +57,9 @@ class Grant(_message.Message):
     tenant: _builtins.str
     """empty: the whole cluster"""
     app: _builtins.str
-    """of the tenant; empty: all of its apps; ends in *: all that begin so (level 10)"""
+    """within the tenant; empty: all of its apps; a trailing * matches a prefix (level 10)"""
     rule_id: _builtins.str
-    """the OidcRule that gives it; empty: an admin did"""
+    """the OidcRule that gives it; empty: an admin gave it"""
     previews: _builtins.bool
     """These limit a grant with `app`, and need feature level 16. With either, new fixed names must be in `uses`.
     it changes only apps that expire
@@ -149,7 +149,7 @@ class Account(_message.Message):
     expires_unix_ms: _builtins.int
     """0: never"""
     revoked_unix_ms: _builtins.int
-    """0: it was not"""
+    """0: not revoked"""
     created_by: _builtins.str
     """an actor"""
     secret_sha256: _builtins.bytes
@@ -252,7 +252,7 @@ class Revocation(_message.Message):
 
     @_builtins.property
     def banned(self) -> Global___OidcIdentity:
-        """who may not log in again, also where a restored backup lacks the account"""
+        """the identity that may not log in again, even if a restored backup lacks the account"""
 
     def __init__(
         self,

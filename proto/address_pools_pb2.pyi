@@ -29,11 +29,11 @@ class GrowPoolsRequest(_message.Message):
     VIP_POOL_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     host_pool: _builtins.str
-    """a CIDR that contains the present one; empty: as it is"""
+    """a CIDR that contains the current one; empty: unchanged"""
     vip_pool: _builtins.str
     """the same"""
     force: _builtins.bool
-    """also where a host would lose a route, or does not say which it has"""
+    """even if a host would lose a route, or does not report its routes"""
     def __init__(
         self,
         *,

@@ -236,7 +236,7 @@ class ListAlertsRequest(_message.Message):
     WITHOUT_LOG_LINES_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     resolved: _builtins.bool
-    """also those that are over"""
+    """include resolved alerts"""
     without_log_lines: _builtins.bool
     """they are most of a long reply"""
     def __init__(
@@ -652,7 +652,7 @@ class Symptom(_message.Message):
     reason: _builtins.str
     advice: _builtins.str
     near: _builtins.bool
-    """just short of its threshold: it keeps a firing alert, and begins none"""
+    """just below its threshold: it keeps an alert firing, but starts none"""
     @_builtins.property
     def log_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(

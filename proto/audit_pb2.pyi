@@ -35,17 +35,17 @@ class AuditRecord(_message.Message):
         OUTCOME_UNSPECIFIED: AuditRecord._Outcome.ValueType  # 0
         OUTCOME_ALLOWED: AuditRecord._Outcome.ValueType  # 1
         OUTCOME_REFUSED: AuditRecord._Outcome.ValueType  # 2
-        """the caller may not"""
+        """the caller lacks the right"""
         OUTCOME_FAILED: AuditRecord._Outcome.ValueType  # 3
-        """the caller may, but the request was wrong or not possible"""
+        """the caller has the right, but the request was invalid or impossible"""
 
     class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
     OUTCOME_UNSPECIFIED: AuditRecord.Outcome.ValueType  # 0
     OUTCOME_ALLOWED: AuditRecord.Outcome.ValueType  # 1
     OUTCOME_REFUSED: AuditRecord.Outcome.ValueType  # 2
-    """the caller may not"""
+    """the caller lacks the right"""
     OUTCOME_FAILED: AuditRecord.Outcome.ValueType  # 3
-    """the caller may, but the request was wrong or not possible"""
+    """the caller has the right, but the request was invalid or impossible"""
 
     @_typing.final
     class DetailsEntry(_message.Message):
@@ -194,7 +194,7 @@ class ListAuditRequest(_message.Message):
     """an actor, or its name alone"""
     app: _builtins.str
     refused: _builtins.bool
-    """only those"""
+    """only refused calls"""
     after_revision: _builtins.int
     """to continue after a page"""
     def __init__(
@@ -249,7 +249,7 @@ class AuditRetention(_message.Message):
     AGE_MS_MAX_FIELD_NUMBER: _builtins.int
     BYTES_MAX_FIELD_NUMBER: _builtins.int
     age_ms_max: _builtins.int
-    """in a request, 0 leaves it as it is"""
+    """in a request, 0 leaves it unchanged"""
     bytes_max: _builtins.int
     """the same"""
     def __init__(

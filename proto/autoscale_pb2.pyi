@@ -37,15 +37,15 @@ class Autoscale(_message.Message):
     """at least 1"""
     replicas_max: _builtins.int
     cpu_percent: _builtins.int
-    """of what a task reserves, or else may use; 0: not looked at"""
+    """target, relative to a task's reservation, or else its limit; 0: ignored"""
     memory_percent: _builtins.int
     """likewise"""
     connections: _builtins.int
-    """TCP connections of clients to a task; 0: not looked at"""
+    """target number of client TCP connections per task; 0: ignored"""
     stabilisation_ms: _builtins.int
-    """down only to what was the highest wanted for so long; 0: 5 minutes"""
+    """scale down only to the highest count recommended in this window; 0: 5 minutes"""
     up_stabilisation_ms: _builtins.int
-    """up only to what was the lowest wanted for so long; 0: at once"""
+    """scale up only to the lowest count recommended in this window; 0: at once"""
     @_builtins.property
     def metric(self) -> Global___ScrapedMetric: ...
     def __init__(
@@ -70,7 +70,7 @@ Global___Autoscale: _TypeAlias = Autoscale  # noqa: Y015
 
 @_typing.final
 class ScrapedMetric(_message.Message):
-    """in Prometheus' text, asked of each task"""
+    """scraped from each task, in Prometheus' text format"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -106,9 +106,9 @@ class ScrapedMetric(_message.Message):
     name: _builtins.str
     """its samples are added up"""
     target_thousandths: _builtins.int
-    """of a task"""
+    """per task"""
     per_second: _builtins.bool
-    """a counter: how fast it grows counts, rather than its value"""
+    """it is a counter: use its rate rather than its value"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """of samples that count; empty: all"""
@@ -133,7 +133,7 @@ Global___ScrapedMetric: _TypeAlias = ScrapedMetric  # noqa: Y015
 
 @_typing.final
 class Autoscaling(_message.Message):
-    """what the leader found and did"""
+    """the leader's latest evaluation and change"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -145,36 +145,36 @@ class Autoscaling(_message.Message):
         DESCRIPTOR: _descriptor.EnumDescriptor
         STATE_UNSPECIFIED: Autoscaling._State.ValueType  # 0
         STATE_STEADY: Autoscaling._State.ValueType  # 1
-        """as many as are needed"""
+        """the replica count matches the load"""
         STATE_SCALED: Autoscaling._State.ValueType  # 2
-        """it was changed just now"""
+        """the replica count has just changed"""
         STATE_AT_MAX: Autoscaling._State.ValueType  # 3
-        """more are needed than it may have"""
+        """the load needs more than `replicas_max`"""
         STATE_AT_MIN: Autoscaling._State.ValueType  # 4
-        """fewer would do, and it may not have fewer"""
+        """the load needs fewer than `replicas_min`"""
         STATE_WAITING: Autoscaling._State.ValueType  # 5
-        """another number is needed, and has not been for long enough"""
+        """the load needs another count, but the stabilisation window has not passed"""
         STATE_UNKNOWN: Autoscaling._State.ValueType  # 6
-        """loads of too few tasks are known"""
+        """too few tasks have reported their load"""
         STATE_HELD: Autoscaling._State.ValueType  # 7
-        """a rollout goes on: no fewer"""
+        """scaling down waits for a rollout"""
 
     class State(_State, metaclass=_StateEnumTypeWrapper): ...
     STATE_UNSPECIFIED: Autoscaling.State.ValueType  # 0
     STATE_STEADY: Autoscaling.State.ValueType  # 1
-    """as many as are needed"""
+    """the replica count matches the load"""
     STATE_SCALED: Autoscaling.State.ValueType  # 2
-    """it was changed just now"""
+    """the replica count has just changed"""
     STATE_AT_MAX: Autoscaling.State.ValueType  # 3
-    """more are needed than it may have"""
+    """the load needs more than `replicas_max`"""
     STATE_AT_MIN: Autoscaling.State.ValueType  # 4
-    """fewer would do, and it may not have fewer"""
+    """the load needs fewer than `replicas_min`"""
     STATE_WAITING: Autoscaling.State.ValueType  # 5
-    """another number is needed, and has not been for long enough"""
+    """the load needs another count, but the stabilisation window has not passed"""
     STATE_UNKNOWN: Autoscaling.State.ValueType  # 6
-    """loads of too few tasks are known"""
+    """too few tasks have reported their load"""
     STATE_HELD: Autoscaling.State.ValueType  # 7
-    """a rollout goes on: no fewer"""
+    """scaling down waits for a rollout"""
 
     STATE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
@@ -186,16 +186,16 @@ class Autoscaling(_message.Message):
     LOADS_FIELD_NUMBER: _builtins.int
     state: Global___Autoscaling.State.ValueType
     message: _builtins.str
-    """why, in words"""
+    """explains the state"""
     looked_unix_ms: _builtins.int
-    """when it was found so"""
+    """time of this evaluation"""
     replicas_before: _builtins.int
     """of the last change"""
     replicas_after: _builtins.int
     changed_unix_ms: _builtins.int
     """0: never"""
     changed_message: _builtins.str
-    """why, in words"""
+    """explains the last change"""
     @_builtins.property
     def loads(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadMeasured]: ...
     def __init__(
@@ -229,7 +229,7 @@ class LoadMeasured(_message.Message):
     what: _builtins.str
     """"cpu", "memory", "connections", or a metric's name"""
     of_task: _builtins.str
-    """on average, in words: "0.35 cores", "412" """
+    """the formatted average per task: "0.35 cores", "412" """
     target: _builtins.str
     percent: _builtins.int
     """of the target"""

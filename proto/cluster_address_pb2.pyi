@@ -135,7 +135,7 @@ class AddressStatus(_message.Message):
 
     @_builtins.property
     def awaited_regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """not heard of yet, so the name is left as it is"""
+        """they have not reported yet, so the name is left unchanged"""
 
     @_builtins.property
     def passive_regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -89,15 +89,15 @@ class RaftStatusReply(_message.Message):
     SUMMARY_FIELD_NUMBER: _builtins.int
     ASKED_ID_FIELD_NUMBER: _builtins.int
     leader_id: _builtins.str
-    """empty: nobody leads, as far as can be known"""
+    """empty: no leader is known"""
     term: _builtins.int
-    """the highest that was heard of"""
+    """the highest known"""
     voter_count: _builtins.int
     voters_up: _builtins.int
     quorum: _builtins.bool
     """the cluster takes writes"""
     summary: _builtins.str
-    """how many more voters it can lose, in words"""
+    """a message that says how many more voters it can lose"""
     asked_id: _builtins.str
     """node that answered"""
     @_builtins.property
@@ -158,9 +158,9 @@ class RaftMemberView(_message.Message):
     if_lost: _builtins.str
     """what happens if this host is lost"""
     problem: _builtins.str
-    """why it does not answer, or takes no part"""
+    """why it does not answer or participate"""
     disk_full: _builtins.bool
-    """that is the problem: it takes part again by itself when there is room"""
+    """the problem is a full disk; it rejoins automatically when there is space"""
     def __init__(
         self,
         *,
@@ -193,10 +193,10 @@ class CreateBackupRequest(_message.Message):
     SEAL_FIELD_NUMBER: _builtins.int
     SEALING_KEY_FIELD_NUMBER: _builtins.int
     sealing_key: _builtins.bytes
-    """32 bytes that scrypt made of the passphrase, which never leaves the operator"""
+    """32 bytes that scrypt derived from the passphrase, which never leaves the operator"""
     @_builtins.property
     def seal(self) -> _backup_pb2.BackupSeal:
-        """salt and scrypt's numbers; sealed_cluster_key is filled in by the cluster"""
+        """salt and scrypt parameters; the cluster fills in sealed_cluster_key"""
 
     def __init__(
         self,
@@ -366,7 +366,7 @@ class RecoverRequest(_message.Message):
     LAST_INDEX_FIELD_NUMBER: _builtins.int
     plan_only: _builtins.bool
     last_index: _builtins.int
-    """of the plan that was agreed to; another one refuses. 0: whatever it is"""
+    """from the confirmed plan; a mismatch is refused. 0: not checked"""
     def __init__(
         self,
         *,
@@ -425,7 +425,7 @@ class DisasterPlan(_message.Message):
     unconfirmed_entries: _builtins.int
     """in the log, not known to be committed, and kept; recover only"""
     rehearsal: _builtins.bool
-    """the restored cluster is one"""
+    """the restored cluster is a rehearsal"""
     @_builtins.property
     def kept(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """sentences"""

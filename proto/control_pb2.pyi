@@ -394,11 +394,11 @@ class UpdateNodeRequest(_message.Message):
     FORCE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     availability: _nodes_pb2.Availability.ValueType
-    """unspecified: as it is"""
+    """unspecified: unchanged"""
     reason: _builtins.str
     """of a cordon or drain"""
     public_address: _builtins.str
-    """ADDRESS[:PORT]; empty: none; absent: as it is"""
+    """ADDRESS[:PORT]; empty: none; absent: unchanged"""
     force: _builtins.bool
     """also into a zone that has hosts, in a stretched cluster"""
     @_builtins.property
@@ -952,7 +952,7 @@ class DeployAppRequest(_message.Message):
     RENEW_ANONYMOUS_VOLUMES_FIELD_NUMBER: _builtins.int
     ONLY_SERVICES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    """makes a retry harmless"""
+    """makes a retry idempotent"""
     take_over: _builtins.bool
     """also where the app comes from another project"""
     lifetime_ms: _builtins.int
@@ -1633,7 +1633,7 @@ class SteerRolloutRequest(_message.Message):
         """the next step of a canary, or all of it"""
         ROLL_BACK: SteerRolloutRequest._Action.ValueType  # 4
         ABORT: SteerRolloutRequest._Action.ValueType  # 5
-        """roll back what is under way; refused where nothing is"""
+        """roll back the current rollout; refused if there is none"""
         CANCEL: SteerRolloutRequest._Action.ValueType  # 6
         """ends the runs of a job or migration; needs feature level 16"""
 
@@ -1645,7 +1645,7 @@ class SteerRolloutRequest(_message.Message):
     """the next step of a canary, or all of it"""
     ROLL_BACK: SteerRolloutRequest.Action.ValueType  # 4
     ABORT: SteerRolloutRequest.Action.ValueType  # 5
-    """roll back what is under way; refused where nothing is"""
+    """roll back the current rollout; refused if there is none"""
     CANCEL: SteerRolloutRequest.Action.ValueType  # 6
     """ends the runs of a job or migration; needs feature level 16"""
 
@@ -1661,7 +1661,7 @@ class SteerRolloutRequest(_message.Message):
     all_steps: _builtins.bool
     """PROMOTE"""
     run: _builtins.int
-    """CANCEL; 0: all that go on"""
+    """CANCEL; 0: all active runs"""
     def __init__(
         self,
         *,

@@ -181,28 +181,28 @@ class LocalServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ExamineHost(self, request, context):
-        """As Control.Doctor; on a host that does not vote, or belongs to no cluster: this host alone.
+        """Like Control.Doctor. On a host that does not vote or belongs to no cluster, checks only this host.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckHost(self, request, context):
-        """What of this host itself is wrong, or will meet with Fairway once it is in a cluster.
+        """Reports this host's own problems, and what will conflict with Fairway once it is in a cluster.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Leave(self, request, context):
-        """Ends this host's part in its cluster; answers when its tasks have ended and its network is as it was before.
+        """Leaves the cluster. Returns when the host's tasks have ended and its network is restored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListOwnImages(self, request, context):
-        """As the methods of Control, of this host alone: they need no leader, so that a full disk can be emptied.
+        """Like the methods of Control, for this host only. They need no leader, so that a full disk can be emptied.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1492,7 +1492,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PromoteNode(self, request, context):
-        """Gives a worker the role voter, and says how far the host is. Harmless to repeat.
+        """Gives a worker the role voter, and reports its progress. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1611,8 +1611,8 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CheckShipped(self, request, context):
-        """Of the files beside a Compose file: which ones the cluster lacks (LoadImage takes them), and which ones the app has
-        changed; changes nothing.
+        """Reports which project files the cluster lacks (LoadImage uploads them), and which ones the app has
+        changed. Changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1990,14 +1990,14 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Another voter leads; nothing is lost, and nobody waits for an election.
+        """Transfers leadership to another voter, without losing writes or waiting for an election.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateBackup(self, request, context):
-        """The bytes of a backup file, of one revision; writes go on meanwhile.
+        """Streams a backup file of one revision; writes continue meanwhile.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2109,7 +2109,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UpdateEncryption(self, request, context):
-        """Says what is wanted; the cluster gets there step by step, and no connection is lost.
+        """Sets the desired encryption. The cluster converges step by step, without losing connections.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2224,7 +2224,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CreateFile(self, request, context):
-        """Secrets and configs. What is in a secret is never told.
+        """Secrets and configs. A secret's content is never returned.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2275,7 +2275,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetQuota(self, request, context):
-        """How much a tenant may have.
+        """Tenant quotas.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2307,7 +2307,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CreateObject(self, request, context):
-        """Objects of kinds that are nothing but their fields; Inspect lists them.
+        """Plain objects that need no logic beyond their fields; Inspect lists them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -252,13 +252,13 @@ class LocalStub:
     Recover: _grpc.UnaryUnaryMultiCallable[_consensus_api_pb2.RecoverRequest, _consensus_api_pb2.RecoverReply]
     """After a majority of the voters is lost for good: this host becomes the only voter, with what it has."""
     ExamineHost: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]
-    """As Control.Doctor; on a host that does not vote, or belongs to no cluster: this host alone."""
+    """Like Control.Doctor. On a host that does not vote or belongs to no cluster, checks only this host."""
     CheckHost: _grpc.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]
-    """What of this host itself is wrong, or will meet with Fairway once it is in a cluster."""
+    """Reports this host's own problems, and what will conflict with Fairway once it is in a cluster."""
     Leave: _grpc.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]
-    """Ends this host's part in its cluster; answers when its tasks have ended and its network is as it was before."""
+    """Leaves the cluster. Returns when the host's tasks have ended and its network is restored."""
     ListOwnImages: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]
-    """As the methods of Control, of this host alone: they need no leader, so that a full disk can be emptied."""
+    """Like the methods of Control, for this host only. They need no leader, so that a full disk can be emptied."""
     ReadOwnSpace: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.ReadSpaceRequest, _garbage_pb2.HostSpace]
     CollectOwnGarbage: _grpc.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]
     CreateContext: _grpc.UnaryUnaryMultiCallable[_contexts_pb2.CreateContextRequest, _contexts_pb2.CreateContextReply]
@@ -279,13 +279,13 @@ class LocalAsyncStub(LocalStub):
     Recover: _aio.UnaryUnaryMultiCallable[_consensus_api_pb2.RecoverRequest, _consensus_api_pb2.RecoverReply]  # type: ignore[assignment]
     """After a majority of the voters is lost for good: this host becomes the only voter, with what it has."""
     ExamineHost: _aio.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]  # type: ignore[assignment]
-    """As Control.Doctor; on a host that does not vote, or belongs to no cluster: this host alone."""
+    """Like Control.Doctor. On a host that does not vote or belongs to no cluster, checks only this host."""
     CheckHost: _aio.UnaryUnaryMultiCallable[_doctor_pb2.DoctorRequest, _doctor_pb2.DoctorReply]  # type: ignore[assignment]
-    """What of this host itself is wrong, or will meet with Fairway once it is in a cluster."""
+    """Reports this host's own problems, and what will conflict with Fairway once it is in a cluster."""
     Leave: _aio.UnaryUnaryMultiCallable[_leaving_pb2.LeaveRequest, _leaving_pb2.LeaveReply]  # type: ignore[assignment]
-    """Ends this host's part in its cluster; answers when its tasks have ended and its network is as it was before."""
+    """Leaves the cluster. Returns when the host's tasks have ended and its network is restored."""
     ListOwnImages: _aio.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesReply]  # type: ignore[assignment]
-    """As the methods of Control, of this host alone: they need no leader, so that a full disk can be emptied."""
+    """Like the methods of Control, for this host only. They need no leader, so that a full disk can be emptied."""
     ReadOwnSpace: _aio.UnaryUnaryMultiCallable[_garbage_pb2.ReadSpaceRequest, _garbage_pb2.HostSpace]  # type: ignore[assignment]
     CollectOwnGarbage: _aio.UnaryUnaryMultiCallable[_garbage_pb2.CollectGarbageRequest, _garbage_pb2.CollectedGarbage]  # type: ignore[assignment]
     CreateContext: _aio.UnaryUnaryMultiCallable[_contexts_pb2.CreateContextRequest, _contexts_pb2.CreateContextReply]  # type: ignore[assignment]
@@ -339,7 +339,7 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         request: _doctor_pb2.DoctorRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_doctor_pb2.DoctorReply, _abc.Awaitable[_doctor_pb2.DoctorReply]]:
-        """As Control.Doctor; on a host that does not vote, or belongs to no cluster: this host alone."""
+        """Like Control.Doctor. On a host that does not vote or belongs to no cluster, checks only this host."""
 
     @_abc_1.abstractmethod
     def CheckHost(
@@ -347,7 +347,7 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         request: _doctor_pb2.DoctorRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_doctor_pb2.DoctorReply, _abc.Awaitable[_doctor_pb2.DoctorReply]]:
-        """What of this host itself is wrong, or will meet with Fairway once it is in a cluster."""
+        """Reports this host's own problems, and what will conflict with Fairway once it is in a cluster."""
 
     @_abc_1.abstractmethod
     def Leave(
@@ -355,7 +355,7 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         request: _leaving_pb2.LeaveRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_leaving_pb2.LeaveReply, _abc.Awaitable[_leaving_pb2.LeaveReply]]:
-        """Ends this host's part in its cluster; answers when its tasks have ended and its network is as it was before."""
+        """Leaves the cluster. Returns when the host's tasks have ended and its network is restored."""
 
     @_abc_1.abstractmethod
     def ListOwnImages(
@@ -363,7 +363,7 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ListImagesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ListImagesReply, _abc.Awaitable[_control_pb2.ListImagesReply]]:
-        """As the methods of Control, of this host alone: they need no leader, so that a full disk can be emptied."""
+        """Like the methods of Control, for this host only. They need no leader, so that a full disk can be emptied."""
 
     @_abc_1.abstractmethod
     def ReadOwnSpace(
@@ -414,7 +414,7 @@ class ControlStub:
     ProbePaths: _grpc.UnaryUnaryMultiCallable[_control_pb2.ProbePathsRequest, _control_pb2.ProbePathsReply]
     """Probes the paths between sites that a change of a node's zone or public address would bring into use. Changes nothing."""
     PromoteNode: _grpc.UnaryUnaryMultiCallable[_promotion_pb2.PromoteNodeRequest, _promotion_pb2.PromoteNodeReply]
-    """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
+    """Gives a worker the role voter, and reports its progress. Idempotent."""
     RemoveNode: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]
     CreateToken: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateTokenRequest, _control_pb2.CreateTokenReply]
     ListTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListTokensRequest, _control_pb2.ListTokensReply]
@@ -438,8 +438,8 @@ class ControlStub:
     """changes nothing"""
     DeployApp: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployAppRequest, _control_pb2.DeployAppReply]
     CheckShipped: _grpc.UnaryUnaryMultiCallable[_shipped_pb2.CheckShippedRequest, _shipped_pb2.CheckShippedReply]
-    """Of the files beside a Compose file: which ones the cluster lacks (LoadImage takes them), and which ones the app has
-    changed; changes nothing.
+    """Reports which project files the cluster lacks (LoadImage uploads them), and which ones the app has
+    changed. Changes nothing.
     """
     ListApps: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListAppsRequest, _control_pb2.ListAppsReply]
     RemoveApp: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveAppRequest, _control_pb2.RemoveAppReply]
@@ -518,9 +518,9 @@ class ControlStub:
     RaftStatus: _grpc.UnaryUnaryMultiCallable[_consensus_api_pb2.RaftStatusRequest, _consensus_api_pb2.RaftStatusReply]
     """Answered by whichever voter is asked, also without a majority."""
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_consensus_api_pb2.TransferLeadershipRequest, _consensus_api_pb2.TransferLeadershipReply]
-    """Another voter leads; nothing is lost, and nobody waits for an election."""
+    """Transfers leadership to another voter, without losing writes or waiting for an election."""
     CreateBackup: _grpc.UnaryStreamMultiCallable[_consensus_api_pb2.CreateBackupRequest, _consensus_api_pb2.BackupChunk]
-    """The bytes of a backup file, of one revision; writes go on meanwhile."""
+    """Streams a backup file of one revision; writes continue meanwhile."""
     EndRehearsal: _grpc.UnaryUnaryMultiCallable[_consensus_api_pb2.EndRehearsalRequest, _consensus_api_pb2.EndRehearsalReply]
     """Makes a cluster that was restored as a rehearsal the real one."""
     SetBackupTarget: _grpc.UnaryUnaryMultiCallable[_data_backups_pb2.SetBackupTargetRequest, _data_backups_pb2.SetBackupTargetReply]
@@ -542,7 +542,7 @@ class ControlStub:
     GetRotation: _grpc.UnaryUnaryMultiCallable[_rotation_pb2.GetRotationRequest, _rotation_pb2.GetRotationReply]
     GetEncryption: _grpc.UnaryUnaryMultiCallable[_encryption_pb2.GetEncryptionRequest, _encryption_pb2.EncryptionReply]
     UpdateEncryption: _grpc.UnaryUnaryMultiCallable[_encryption_pb2.UpdateEncryptionRequest, _encryption_pb2.EncryptionReply]
-    """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
+    """Sets the desired encryption. The cluster converges step by step, without losing connections."""
     GrowPools: _grpc.UnaryUnaryMultiCallable[_address_pools_pb2.GrowPoolsRequest, _address_pools_pb2.GrowPoolsReply]
     """Enlarges the address pools; no address in use changes."""
     ApplyPolicies: _grpc.UnaryUnaryMultiCallable[_policy_api_pb2.ApplyPoliciesRequest, _policy_api_pb2.ApplyPoliciesReply]
@@ -567,7 +567,7 @@ class ControlStub:
     ExchangeReports: _grpc.UnaryUnaryMultiCallable[_regions_api_pb2.ExchangeReportsRequest, _regions_api_pb2.ExchangeReportsReply]
     """For the leaders of other regions."""
     CreateFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]
-    """Secrets and configs. What is in a secret is never told."""
+    """Secrets and configs. A secret's content is never returned."""
     ListFiles: _grpc.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]
     RemoveFile: _grpc.UnaryUnaryMultiCallable[_files_pb2.RemoveFileRequest, _files_pb2.RemoveFileReply]
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.SetTenantRequest, _tenants_api_pb2.SetTenantReply]
@@ -578,14 +578,14 @@ class ControlStub:
     CheckTenants: _grpc.UnaryUnaryMultiCallable[_tenants_api_pb2.CheckTenantsRequest, _tenants_api_pb2.CheckTenantsReply]
     """Fails while a host runs a build that ignores the metadata fairway-tenant. Call it before sending that."""
     SetQuota: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.SetQuotaRequest, _budgets_api_pb2.SetQuotaReply]
-    """How much a tenant may have."""
+    """Tenant quotas."""
     ListQuotas: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.ListQuotasRequest, _budgets_api_pb2.ListQuotasReply]
     RemoveQuota: _grpc.UnaryUnaryMultiCallable[_budgets_api_pb2.RemoveQuotaRequest, _budgets_api_pb2.RemoveQuotaReply]
     CreatePart: _grpc.UnaryUnaryMultiCallable[_standalone_pb2.CreatePartRequest, _standalone_pb2.CreatePartReply]
     """Volumes and networks that belong to no app."""
     RemovePart: _grpc.UnaryUnaryMultiCallable[_standalone_pb2.RemovePartRequest, _standalone_pb2.RemovePartReply]
     CreateObject: _grpc.UnaryUnaryMultiCallable[_hands_pb2.CreateObjectRequest, _hands_pb2.CreateObjectReply]
-    """Objects of kinds that are nothing but their fields; Inspect lists them."""
+    """Plain objects that need no logic beyond their fields; Inspect lists them."""
     RemoveObject: _grpc.UnaryUnaryMultiCallable[_hands_pb2.RemoveObjectRequest, _hands_pb2.RemoveObjectReply]
     TestWebhooks: _grpc.UnaryUnaryMultiCallable[_webhooks_pb2.TestWebhooksRequest, _webhooks_pb2.TestWebhooksReply]
     """Sends a test alert to webhooks, and reports what each one answered."""
@@ -622,7 +622,7 @@ class ControlAsyncStub(ControlStub):
     ProbePaths: _aio.UnaryUnaryMultiCallable[_control_pb2.ProbePathsRequest, _control_pb2.ProbePathsReply]  # type: ignore[assignment]
     """Probes the paths between sites that a change of a node's zone or public address would bring into use. Changes nothing."""
     PromoteNode: _aio.UnaryUnaryMultiCallable[_promotion_pb2.PromoteNodeRequest, _promotion_pb2.PromoteNodeReply]  # type: ignore[assignment]
-    """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
+    """Gives a worker the role voter, and reports its progress. Idempotent."""
     RemoveNode: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNodeRequest, _control_pb2.RemoveNodeReply]  # type: ignore[assignment]
     CreateToken: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateTokenRequest, _control_pb2.CreateTokenReply]  # type: ignore[assignment]
     ListTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.ListTokensRequest, _control_pb2.ListTokensReply]  # type: ignore[assignment]
@@ -646,8 +646,8 @@ class ControlAsyncStub(ControlStub):
     """changes nothing"""
     DeployApp: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployAppRequest, _control_pb2.DeployAppReply]  # type: ignore[assignment]
     CheckShipped: _aio.UnaryUnaryMultiCallable[_shipped_pb2.CheckShippedRequest, _shipped_pb2.CheckShippedReply]  # type: ignore[assignment]
-    """Of the files beside a Compose file: which ones the cluster lacks (LoadImage takes them), and which ones the app has
-    changed; changes nothing.
+    """Reports which project files the cluster lacks (LoadImage uploads them), and which ones the app has
+    changed. Changes nothing.
     """
     ListApps: _aio.UnaryUnaryMultiCallable[_control_pb2.ListAppsRequest, _control_pb2.ListAppsReply]  # type: ignore[assignment]
     RemoveApp: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveAppRequest, _control_pb2.RemoveAppReply]  # type: ignore[assignment]
@@ -726,9 +726,9 @@ class ControlAsyncStub(ControlStub):
     RaftStatus: _aio.UnaryUnaryMultiCallable[_consensus_api_pb2.RaftStatusRequest, _consensus_api_pb2.RaftStatusReply]  # type: ignore[assignment]
     """Answered by whichever voter is asked, also without a majority."""
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_consensus_api_pb2.TransferLeadershipRequest, _consensus_api_pb2.TransferLeadershipReply]  # type: ignore[assignment]
-    """Another voter leads; nothing is lost, and nobody waits for an election."""
+    """Transfers leadership to another voter, without losing writes or waiting for an election."""
     CreateBackup: _aio.UnaryStreamMultiCallable[_consensus_api_pb2.CreateBackupRequest, _consensus_api_pb2.BackupChunk]  # type: ignore[assignment]
-    """The bytes of a backup file, of one revision; writes go on meanwhile."""
+    """Streams a backup file of one revision; writes continue meanwhile."""
     EndRehearsal: _aio.UnaryUnaryMultiCallable[_consensus_api_pb2.EndRehearsalRequest, _consensus_api_pb2.EndRehearsalReply]  # type: ignore[assignment]
     """Makes a cluster that was restored as a rehearsal the real one."""
     SetBackupTarget: _aio.UnaryUnaryMultiCallable[_data_backups_pb2.SetBackupTargetRequest, _data_backups_pb2.SetBackupTargetReply]  # type: ignore[assignment]
@@ -750,7 +750,7 @@ class ControlAsyncStub(ControlStub):
     GetRotation: _aio.UnaryUnaryMultiCallable[_rotation_pb2.GetRotationRequest, _rotation_pb2.GetRotationReply]  # type: ignore[assignment]
     GetEncryption: _aio.UnaryUnaryMultiCallable[_encryption_pb2.GetEncryptionRequest, _encryption_pb2.EncryptionReply]  # type: ignore[assignment]
     UpdateEncryption: _aio.UnaryUnaryMultiCallable[_encryption_pb2.UpdateEncryptionRequest, _encryption_pb2.EncryptionReply]  # type: ignore[assignment]
-    """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
+    """Sets the desired encryption. The cluster converges step by step, without losing connections."""
     GrowPools: _aio.UnaryUnaryMultiCallable[_address_pools_pb2.GrowPoolsRequest, _address_pools_pb2.GrowPoolsReply]  # type: ignore[assignment]
     """Enlarges the address pools; no address in use changes."""
     ApplyPolicies: _aio.UnaryUnaryMultiCallable[_policy_api_pb2.ApplyPoliciesRequest, _policy_api_pb2.ApplyPoliciesReply]  # type: ignore[assignment]
@@ -775,7 +775,7 @@ class ControlAsyncStub(ControlStub):
     ExchangeReports: _aio.UnaryUnaryMultiCallable[_regions_api_pb2.ExchangeReportsRequest, _regions_api_pb2.ExchangeReportsReply]  # type: ignore[assignment]
     """For the leaders of other regions."""
     CreateFile: _aio.UnaryUnaryMultiCallable[_files_pb2.CreateFileRequest, _files_pb2.CreateFileReply]  # type: ignore[assignment]
-    """Secrets and configs. What is in a secret is never told."""
+    """Secrets and configs. A secret's content is never returned."""
     ListFiles: _aio.UnaryUnaryMultiCallable[_files_pb2.ListFilesRequest, _files_pb2.ListFilesReply]  # type: ignore[assignment]
     RemoveFile: _aio.UnaryUnaryMultiCallable[_files_pb2.RemoveFileRequest, _files_pb2.RemoveFileReply]  # type: ignore[assignment]
     CreateTenant: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.SetTenantRequest, _tenants_api_pb2.SetTenantReply]  # type: ignore[assignment]
@@ -786,14 +786,14 @@ class ControlAsyncStub(ControlStub):
     CheckTenants: _aio.UnaryUnaryMultiCallable[_tenants_api_pb2.CheckTenantsRequest, _tenants_api_pb2.CheckTenantsReply]  # type: ignore[assignment]
     """Fails while a host runs a build that ignores the metadata fairway-tenant. Call it before sending that."""
     SetQuota: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.SetQuotaRequest, _budgets_api_pb2.SetQuotaReply]  # type: ignore[assignment]
-    """How much a tenant may have."""
+    """Tenant quotas."""
     ListQuotas: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.ListQuotasRequest, _budgets_api_pb2.ListQuotasReply]  # type: ignore[assignment]
     RemoveQuota: _aio.UnaryUnaryMultiCallable[_budgets_api_pb2.RemoveQuotaRequest, _budgets_api_pb2.RemoveQuotaReply]  # type: ignore[assignment]
     CreatePart: _aio.UnaryUnaryMultiCallable[_standalone_pb2.CreatePartRequest, _standalone_pb2.CreatePartReply]  # type: ignore[assignment]
     """Volumes and networks that belong to no app."""
     RemovePart: _aio.UnaryUnaryMultiCallable[_standalone_pb2.RemovePartRequest, _standalone_pb2.RemovePartReply]  # type: ignore[assignment]
     CreateObject: _aio.UnaryUnaryMultiCallable[_hands_pb2.CreateObjectRequest, _hands_pb2.CreateObjectReply]  # type: ignore[assignment]
-    """Objects of kinds that are nothing but their fields; Inspect lists them."""
+    """Plain objects that need no logic beyond their fields; Inspect lists them."""
     RemoveObject: _aio.UnaryUnaryMultiCallable[_hands_pb2.RemoveObjectRequest, _hands_pb2.RemoveObjectReply]  # type: ignore[assignment]
     TestWebhooks: _aio.UnaryUnaryMultiCallable[_webhooks_pb2.TestWebhooksRequest, _webhooks_pb2.TestWebhooksReply]  # type: ignore[assignment]
     """Sends a test alert to webhooks, and reports what each one answered."""
@@ -875,7 +875,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _promotion_pb2.PromoteNodeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_promotion_pb2.PromoteNodeReply, _abc.Awaitable[_promotion_pb2.PromoteNodeReply]]:
-        """Gives a worker the role voter, and says how far the host is. Harmless to repeat."""
+        """Gives a worker the role voter, and reports its progress. Idempotent."""
 
     @_abc_1.abstractmethod
     def RemoveNode(
@@ -1013,8 +1013,8 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _shipped_pb2.CheckShippedRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_shipped_pb2.CheckShippedReply, _abc.Awaitable[_shipped_pb2.CheckShippedReply]]:
-        """Of the files beside a Compose file: which ones the cluster lacks (LoadImage takes them), and which ones the app has
-        changed; changes nothing.
+        """Reports which project files the cluster lacks (LoadImage uploads them), and which ones the app has
+        changed. Changes nothing.
         """
 
     @_abc_1.abstractmethod
@@ -1453,7 +1453,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _consensus_api_pb2.TransferLeadershipRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_consensus_api_pb2.TransferLeadershipReply, _abc.Awaitable[_consensus_api_pb2.TransferLeadershipReply]]:
-        """Another voter leads; nothing is lost, and nobody waits for an election."""
+        """Transfers leadership to another voter, without losing writes or waiting for an election."""
 
     @_abc_1.abstractmethod
     def CreateBackup(
@@ -1461,7 +1461,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _consensus_api_pb2.CreateBackupRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_consensus_api_pb2.BackupChunk], _abc.AsyncIterator[_consensus_api_pb2.BackupChunk]]:
-        """The bytes of a backup file, of one revision; writes go on meanwhile."""
+        """Streams a backup file of one revision; writes continue meanwhile."""
 
     @_abc_1.abstractmethod
     def EndRehearsal(
@@ -1591,7 +1591,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _encryption_pb2.UpdateEncryptionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_encryption_pb2.EncryptionReply, _abc.Awaitable[_encryption_pb2.EncryptionReply]]:
-        """Says what is wanted; the cluster gets there step by step, and no connection is lost."""
+        """Sets the desired encryption. The cluster converges step by step, without losing connections."""
 
     @_abc_1.abstractmethod
     def GrowPools(
@@ -1724,7 +1724,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _files_pb2.CreateFileRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_files_pb2.CreateFileReply, _abc.Awaitable[_files_pb2.CreateFileReply]]:
-        """Secrets and configs. What is in a secret is never told."""
+        """Secrets and configs. A secret's content is never returned."""
 
     @_abc_1.abstractmethod
     def ListFiles(
@@ -1783,7 +1783,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _budgets_api_pb2.SetQuotaRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_budgets_api_pb2.SetQuotaReply, _abc.Awaitable[_budgets_api_pb2.SetQuotaReply]]:
-        """How much a tenant may have."""
+        """Tenant quotas."""
 
     @_abc_1.abstractmethod
     def ListQuotas(
@@ -1820,7 +1820,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _hands_pb2.CreateObjectRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_hands_pb2.CreateObjectReply, _abc.Awaitable[_hands_pb2.CreateObjectReply]]:
-        """Objects of kinds that are nothing but their fields; Inspect lists them."""
+        """Plain objects that need no logic beyond their fields; Inspect lists them."""
 
     @_abc_1.abstractmethod
     def RemoveObject(

@@ -151,7 +151,7 @@ class BackupVerification(_message.Message):
     unix_ms: _builtins.int
     """when it ended; 0: there was none yet"""
     due_unix_ms: _builtins.int
-    """of the next one; 0: not worked out yet"""
+    """of the next one; 0: not computed yet"""
     count: _builtins.int
     """of scheduled ones, each of which reads another part of the data"""
     damaged: _builtins.bool
@@ -644,9 +644,9 @@ class BackupStatus(_message.Message):
     failures: _builtins.int
     """in a row"""
     due_unix_ms: _builtins.int
-    """of the next scheduled backup or retry; 0: not worked out yet"""
+    """of the next scheduled backup or retry; 0: not computed yet"""
     owed_since_unix_ms: _builtins.int
-    """the first moment of the schedule since the last success"""
+    """the first scheduled time since the last success"""
     retention_due: _builtins.bool
     awaited: _builtins.bool
     """it has no data, and no task gets it until it is restored or reset"""
@@ -655,9 +655,9 @@ class BackupStatus(_message.Message):
     guarded: _builtins.bool
     """it waits like a volume with backups when its data are lost"""
     removed: _builtins.str
-    """the backups that were removed last, in words"""
+    """describes the backups that were removed last"""
     drill_due_unix_ms: _builtins.int
-    """0: not worked out yet"""
+    """0: not computed yet"""
     adopted_unix_ms: _builtins.int
     """backups from before may be of the data that the volume gave up then"""
     stamp_unix_ms: _builtins.int
@@ -751,7 +751,7 @@ class BackupProgress(_message.Message):
     GROWTH_FIELD_NUMBER: _builtins.int
     SHORT_OF_SPACE_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
-    """in words"""
+    """a description for display"""
     bytes: _builtins.int
     total_bytes: _builtins.int
     """0: not known"""
@@ -783,7 +783,7 @@ Global___BackupProgress: _TypeAlias = BackupProgress  # noqa: Y015
 class BackupJob(_message.Message):
     """---- between hosts -------------------------------------------------------------------------------
 
-    harmless to repeat: the host answers for the run of this id
+    idempotent: the host reports on the run with this id
     """
 
     DESCRIPTOR: _descriptor.Descriptor

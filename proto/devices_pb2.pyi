@@ -59,10 +59,10 @@ class HostDevice(_message.Message):
     shared: _builtins.bool
     """several tasks may have it at a time"""
     tasks_max: _builtins.int
-    """of one that is shared; 0: no bound"""
+    """of a shared device; 0: no limit"""
     @_builtins.property
     def units(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """what it is made of: devices with one in common are the same thing, or hold it"""
+        """its physical parts: devices that share one are the same hardware, or one contains the other"""
 
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -98,7 +98,7 @@ class DeviceRequest(_message.Message):
     PROPERTIES_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     count: _builtins.int
-    """any so many; 0 without names: all that the host has"""
+    """any devices of this number; 0 without names: all that the host has"""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """just these"""
@@ -125,7 +125,7 @@ Global___DeviceRequest: _TypeAlias = DeviceRequest  # noqa: Y015
 
 @_typing.final
 class AllottedDevice(_message.Message):
-    """held by a task from its assignment until nothing of it is left"""
+    """held by a task from its assignment until it is fully cleaned up"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

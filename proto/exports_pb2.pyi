@@ -68,7 +68,7 @@ class RegionExport(_message.Message):
     app: _builtins.str
     service: _builtins.str
     isolated: _builtins.bool
-    """its tenant is, in the exporting region"""
+    """its tenant is isolated in the exporting region"""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___ExportedPort]: ...
     def __init__(

@@ -341,7 +341,7 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def LeaderMoved(self, request, context):
-        """The caller leads, and has another address now: the session with it goes on there.
+        """The caller leads and has a new address, where the session continues.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -383,7 +383,7 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def StoreAudit(self, request, context):
-        """To the leader: records of calls that the calling voter serves. Harmless to repeat.
+        """To the leader: records of calls that the calling voter serves. Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -555,7 +555,7 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadSpace(self, request, context):
-        """What is on the callee's disks, and the end of what nobody needs there.
+        """The callee's disk usage and garbage collection.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -568,7 +568,7 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadRaft(self, request, context):
-        """The callee's own part in consensus.
+        """The callee's Raft status.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -581,7 +581,7 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Examine(self, request, context):
-        """How the callee is, in its own words.
+        """The callee's own report of its health.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -595,7 +595,7 @@ class HostServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SendProbe(self, request, context):
-        """The callee sends a probe again and again for two seconds, or waits so long for those of others.
+        """The callee sends probes repeatedly for two seconds, or waits that long for probes from others.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -1363,7 +1363,7 @@ class ProxySecret(_message.Message):
     kind: Global___ProxySecret.Kind.ValueType
     id: _builtins.str
     version: _builtins.str
-    """tells contents apart"""
+    """differs if the content does"""
     content: _builtins.bytes
     def __init__(
         self,
@@ -1423,7 +1423,7 @@ Global___ReadProxySecretsReply: _TypeAlias = ReadProxySecretsReply  # noqa: Y015
 
 @_typing.final
 class ListRoutesRequest(_message.Message):
-    """---- what operators ask ---------------------------------------------------------------------------"""
+    """---- requests and replies -------------------------------------------------------------------------"""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -42,7 +42,7 @@ class LeaveReply(_message.Message):
 
     MESSAGE_FIELD_NUMBER: _builtins.int
     message: _builtins.str
-    """what became of it, in words"""
+    """describes the outcome"""
     def __init__(
         self,
         *,

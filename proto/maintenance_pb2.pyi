@@ -313,7 +313,7 @@ class MaintenanceHost(_message.Message):
     """what it waits for, or why it failed or was skipped"""
     ended_unix_ms: _builtins.int
     blocked_since_unix_ms: _builtins.int
-    """0: nothing is in its way"""
+    """0: not blocked"""
     programs_ended: _builtins.int
     """part of the number of its next program, which a host starts only once"""
     failure: _builtins.bool
@@ -467,7 +467,7 @@ class MaintenanceSchedule(_message.Message):
     """of the first window that has not been acted on; 0: there is none"""
     next_end_unix_ms: _builtins.int
     last_result: _builtins.str
-    """of the window before it, in words"""
+    """describes the outcome of the previous window"""
     missed_count: _builtins.int
     created_by: _builtins.str
     """an actor; empty: not known"""
@@ -575,11 +575,11 @@ class HostForecast(_message.Message):
     """tasks that are replaced before they stop"""
     @_builtins.property
     def interruptions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """in words"""
+        """messages about what would be interrupted"""
 
     @_builtins.property
     def obstacles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """in words; the host is not touched while there are any"""
+        """messages about what blocks it; the host is not touched while there are any"""
 
     def __init__(
         self,
@@ -855,7 +855,7 @@ class ProgramStatus(_message.Message):
         STATE_RUNNING: ProgramStatus._State.ValueType  # 1
         STATE_EXITED: ProgramStatus._State.ValueType  # 2
         STATE_INTERRUPTED: ProgramStatus._State.ValueType  # 3
-        """it was started, and nobody saw its end"""
+        """it was started, and its exit was not observed"""
         STATE_TIMED_OUT: ProgramStatus._State.ValueType  # 4
 
     class State(_State, metaclass=_StateEnumTypeWrapper): ...
@@ -863,7 +863,7 @@ class ProgramStatus(_message.Message):
     STATE_RUNNING: ProgramStatus.State.ValueType  # 1
     STATE_EXITED: ProgramStatus.State.ValueType  # 2
     STATE_INTERRUPTED: ProgramStatus.State.ValueType  # 3
-    """it was started, and nobody saw its end"""
+    """it was started, and its exit was not observed"""
     STATE_TIMED_OUT: ProgramStatus.State.ValueType  # 4
 
     STATE_FIELD_NUMBER: _builtins.int

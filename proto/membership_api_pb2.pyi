@@ -213,7 +213,7 @@ class JoinClusterReply(_message.Message):
     voter: _builtins.bool
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """what will not work as it did on this host, in words"""
+        """messages about what will no longer work as before on this host"""
 
     def __init__(
         self,
@@ -425,7 +425,7 @@ class LocalStatusReply(_message.Message):
     auto_join: _builtins.bool
     """it is in no cluster and has `[join] addresses`; `message` says why it is not in"""
     identity_lost: _builtins.bool
-    """it was in a cluster, and its identity is damaged or gone; `message` has the way back"""
+    """it was in a cluster, and its identity is damaged or gone; `message` says how to recover"""
     is_copy: _builtins.bool
     """another machine has this host's key; `message` says what to do"""
     @_builtins.property

@@ -121,22 +121,22 @@ class _NodeState:
 class _NodeStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeState.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     NODE_STATE_UNSPECIFIED: _NodeState.ValueType  # 0
-    """joined, never heard of yet"""
+    """joined, but has not reported yet"""
     NODE_STATE_READY: _NodeState.ValueType  # 1
     NODE_STATE_DOWN: _NodeState.ValueType  # 2
     """silent for longer than the limit"""
     NODE_STATE_SILENT: _NodeState.ValueType  # 3
-    """its kernel answers, its fairwayd does not: its tasks count as they did"""
+    """its kernel answers, but its fairwayd does not; its tasks keep their state"""
 
 class NodeState(_NodeState, metaclass=_NodeStateEnumTypeWrapper): ...
 
 NODE_STATE_UNSPECIFIED: NodeState.ValueType  # 0
-"""joined, never heard of yet"""
+"""joined, but has not reported yet"""
 NODE_STATE_READY: NodeState.ValueType  # 1
 NODE_STATE_DOWN: NodeState.ValueType  # 2
 """silent for longer than the limit"""
 NODE_STATE_SILENT: NodeState.ValueType  # 3
-"""its kernel answers, its fairwayd does not: its tasks count as they did"""
+"""its kernel answers, but its fairwayd does not; its tasks keep their state"""
 Global___NodeState: _TypeAlias = NodeState  # noqa: Y015
 
 class _BuildFeature:
@@ -425,8 +425,8 @@ Global___WebPage: _TypeAlias = WebPage  # noqa: Y015
 
 @_typing.final
 class EncryptionState(_message.Message):
-    """Where the cluster is on its way from one way of sending to another: hosts take a way before anybody sends by it,
-    and nobody sends by it any more before they stop taking it (daemon/leader/encryption/plan.py).
+    """The progress of a change of encryption. All hosts accept an epoch before any sends with it, and all stop sending
+    with it before any stops accepting it (daemon/leader/encryption/plan.py).
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -438,9 +438,9 @@ class EncryptionState(_message.Message):
     CHANGED_UNIX_MS_FIELD_NUMBER: _builtins.int
     ROTATION_ASKED_FIELD_NUMBER: _builtins.int
     sending: _builtins.int
-    """epoch of the keys that hosts send by; 0: in the clear"""
+    """epoch of the keys that hosts send with; 0: unencrypted"""
     epoch_last: _builtins.int
-    """the highest that was ever used; numbers do not come back"""
+    """the highest that was ever used; numbers are never reused"""
     sending_since_unix_ms: _builtins.int
     changed_unix_ms: _builtins.int
     """when the last step was made"""
@@ -448,7 +448,7 @@ class EncryptionState(_message.Message):
     """by an operator: new keys whatever their age"""
     @_builtins.property
     def receiving(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """epochs that hosts take, 0 for the clear, two at most; empty: [0]"""
+        """epochs that hosts accept, two at most, with 0 for unencrypted; empty: [0]"""
 
     def __init__(
         self,
@@ -516,13 +516,13 @@ class NetworkSettings(_message.Message):
     vxlan_port: _builtins.int
     """UDP"""
     mtu_bytes: _builtins.int
-    """of container interfaces; 0: the underlay's less the tunnel's 50"""
+    """of container interfaces; 0: the underlay's MTU minus 50 bytes of tunnel overhead"""
     dns_domain: _builtins.str
     """names are also answered below it, e.g. "fairway.internal" """
     ipv6_prefix: _builtins.str
-    """a /96: an address of ours in IPv6 is this and the 32 bits of its IPv4 one; empty: none"""
+    """a /96: a cluster IPv6 address is this prefix plus the 32 bits of the IPv4 address; empty: none"""
     encryption: Global___Encryption.ValueType
-    """of all traffic between hosts, as it is wanted; `Cluster.encryption` is where it is"""
+    """desired, for all traffic between hosts; `Cluster.encryption` has the current state"""
     key_age_ms_max: _builtins.int
     """older keys are replaced; 0: seven days"""
     wireguard_port: _builtins.int
@@ -761,9 +761,9 @@ class Node(_message.Message):
     data_wait_s: _builtins.int
     """`timing.host_data_wait_s` of the leader that marked it down"""
     missed: _builtins.bool
-    """they waited in vain: it gets a share of the tasks again when it is back"""
+    """its tasks stopped waiting for it, so it gets a share of the tasks again when it is back"""
     held: _builtins.bool
-    """they wait because many hosts fell silent at once, and no longer than that lasts"""
+    """its tasks wait because many hosts fell silent at once, and only while that lasts"""
     remove_after_ms: _builtins.int
     """the leader removes it after it has been down for so long; 0: never"""
     public_key: _builtins.bytes
@@ -791,7 +791,7 @@ class Node(_message.Message):
 
     @_builtins.property
     def cordons(self) -> _containers.RepeatedCompositeFieldContainer[Global___Cordon]:
-        """who has set its availability, which is that of the strictest"""
+        """who has set its availability; the strictest one applies"""
 
     @_builtins.property
     def closed_to(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -805,7 +805,7 @@ class Node(_message.Message):
 
     @_builtins.property
     def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCopy]:
-        """other machines that came with its key"""
+        """other machines that connected with its key"""
 
     @_builtins.property
     def disk_age(self) -> _storage_pb2.DiskAge: ...
@@ -892,7 +892,7 @@ Global___NodeCopy: _TypeAlias = NodeCopy  # noqa: Y015
 
 @_typing.final
 class Overload(_message.Message):
-    """why a leader holds back; not stored"""
+    """why a leader throttles its work; not stored"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -944,7 +944,7 @@ class Cordon(_message.Message):
     holder: _builtins.str
     """who may remove it: the id of a maintenance run; empty: any operator"""
     owner: _builtins.str
-    """who set it, in words"""
+    """describes who set it"""
     reason: _builtins.str
     availability: Global___Availability.ValueType
     since_unix_ms: _builtins.int
@@ -1005,7 +1005,7 @@ class DaemonLife(_message.Message):
     class _StopEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DaemonLife._Stop.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         STOP_UNSPECIFIED: DaemonLife._Stop.ValueType  # 0
-        """it runs, or has ended without a word"""
+        """it runs, or has ended without reporting a stop"""
         STOP_DAEMON: DaemonLife._Stop.ValueType  # 1
         """containers keep running"""
         STOP_HOST: DaemonLife._Stop.ValueType  # 2
@@ -1015,7 +1015,7 @@ class DaemonLife(_message.Message):
 
     class Stop(_Stop, metaclass=_StopEnumTypeWrapper): ...
     STOP_UNSPECIFIED: DaemonLife.Stop.ValueType  # 0
-    """it runs, or has ended without a word"""
+    """it runs, or has ended without reporting a stop"""
     STOP_DAEMON: DaemonLife.Stop.ValueType  # 1
     """containers keep running"""
     STOP_HOST: DaemonLife.Stop.ValueType  # 2
@@ -1069,7 +1069,7 @@ class NodeCondition(_message.Message):
     node_id: _builtins.str
     """the host at the other end, where it is about a path"""
     message: _builtins.str
-    """in words, without numbers that change all the time"""
+    """for display, without numbers that change all the time"""
     since_unix_ms: _builtins.int
     def __init__(
         self,
@@ -1109,12 +1109,12 @@ class NodeNetwork(_message.Message):
     ordinal: _builtins.int
     """small number, unique in the cluster; used as connection mark"""
     encryption_problem: _builtins.str
-    """why it cannot encrypt, in words; empty: it can, or was not asked to"""
+    """explains why it cannot encrypt; empty: it can, or was not asked to"""
     closed_port: _builtins.int
     """UDP, of the next epoch, if the leader's probes do not reach the host there"""
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___WireGuardKey]:
-        """of the epochs that its devices are ready to receive by"""
+        """for the epochs that its devices are ready to receive"""
 
     def __init__(
         self,
@@ -1167,7 +1167,7 @@ class NodeDescription(_message.Message):
     operating_system: _builtins.str
     kernel: _builtins.str
     architecture: _builtins.str
-    """OCI words: amd64, arm64"""
+    """OCI names: amd64, arm64"""
     containerd_version: _builtins.str
     fairway_version: _builtins.str
     fairway_build: _builtins.str
@@ -1185,7 +1185,7 @@ class NodeDescription(_message.Message):
     machine_memory_bytes: _builtins.int
     @_builtins.property
     def missing_features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """what the host lacks, in words; non-empty: no tasks"""
+        """describes what the host lacks; if not empty, it gets no tasks"""
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1209,11 +1209,11 @@ class NodeDescription(_message.Message):
 
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostRoute]:
-        """as it joins: networks that it reaches by itself, at most 256"""
+        """at its join: networks that it has its own routes to, at most 256"""
 
     @_builtins.property
     def permissions(self) -> _permissions_pb2.HostPermissions:
-        """absent: the host is of an older build, and says when it starts a task"""
+        """absent: the host runs an older build, which checks them when it starts a task"""
 
     @_builtins.property
     def storage(self) -> _storage_pb2.HostStorage: ...

@@ -3,8 +3,8 @@
 isort:skip_file
 The objects of a cluster, as the store keeps them and the APIs show them.
 
-Rules: every stored object begins with Meta. Field numbers are never reused. A field that is added
-must mean, when it is absent, what the software before it did. Sizes, times and rates carry their unit
+Rules: every stored object begins with Meta. Field numbers are never reused. When a new field is absent,
+the behaviour must be that of the builds before it. Sizes, times and rates carry their unit
 in their name. Times are Unix times in milliseconds, taken by the host that proposes the change.
 """
 
@@ -235,7 +235,7 @@ class _BalancePolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Balance
     BALANCE_POLICY_WEIGHTED: _BalancePolicy.ValueType  # 2
     """by the weights of the tasks' hosts"""
     BALANCE_POLICY_SOURCE_HASH: _BalancePolicy.ValueType  # 3
-    """the same client, the same task, while that is there"""
+    """a client keeps reaching the same task while that exists"""
     BALANCE_POLICY_LEAST_LOADED: _BalancePolicy.ValueType  # 4
     """weights follow what the hosts measure of the tasks"""
 
@@ -246,7 +246,7 @@ BALANCE_POLICY_ROUND_ROBIN: BalancePolicy.ValueType  # 1
 BALANCE_POLICY_WEIGHTED: BalancePolicy.ValueType  # 2
 """by the weights of the tasks' hosts"""
 BALANCE_POLICY_SOURCE_HASH: BalancePolicy.ValueType  # 3
-"""the same client, the same task, while that is there"""
+"""a client keeps reaching the same task while that exists"""
 BALANCE_POLICY_LEAST_LOADED: BalancePolicy.ValueType  # 4
 """weights follow what the hosts measure of the tasks"""
 Global___BalancePolicy: _TypeAlias = BalancePolicy  # noqa: Y015
@@ -322,7 +322,7 @@ class _TaskStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskState.V
     DESCRIPTOR: _descriptor.EnumDescriptor
     TASK_STATE_UNSPECIFIED: _TaskState.ValueType  # 0
     TASK_STATE_PENDING: _TaskState.ValueType  # 1
-    """no host yet; message says why"""
+    """no host yet; `message` says why"""
     TASK_STATE_ASSIGNED: _TaskState.ValueType  # 2
     """has a host and an address"""
     TASK_STATE_PREPARING: _TaskState.ValueType  # 3
@@ -345,7 +345,7 @@ class TaskState(_TaskState, metaclass=_TaskStateEnumTypeWrapper):
 
 TASK_STATE_UNSPECIFIED: TaskState.ValueType  # 0
 TASK_STATE_PENDING: TaskState.ValueType  # 1
-"""no host yet; message says why"""
+"""no host yet; `message` says why"""
 TASK_STATE_ASSIGNED: TaskState.ValueType  # 2
 """has a host and an address"""
 TASK_STATE_PREPARING: TaskState.ValueType  # 3
@@ -428,7 +428,7 @@ class App(_message.Message):
     number of its current Release; 0: it has none
     """
     lifetime_ms: _builtins.int
-    """of a preview, from each deploy; 0: it is none"""
+    """of a preview, counted from each deploy; 0: it is not a preview"""
     expires_unix_ms: _builtins.int
     """when a preview is removed, with its volumes and images"""
     expired: _builtins.bool
@@ -660,7 +660,7 @@ class ContainerSpec(_message.Message):
     shm_size_bytes: _builtins.int
     """of /dev/shm; 0: 64 MiB"""
     oom_score_adj: _builtins.int
-    """0..1000: how gladly the kernel ends it where memory runs out"""
+    """0..1000: how likely the kernel is to kill it when memory runs out"""
     domainname: _builtins.str
     """NIS domain; in /etc/hosts HOSTNAME.DOMAINNAME"""
     seccomp_profile: _builtins.str
@@ -670,7 +670,7 @@ class ContainerSpec(_message.Message):
     host_network: _builtins.bool
     """shares its host's network, which the host's configuration must allow; no networks"""
     attached: _builtins.bool
-    """starts when somebody attaches, and ends when they go: `fairway run -i`"""
+    """starts when a client attaches, and ends when it detaches: `fairway run -i`"""
     pull_policy: _registries_pb2.PullPolicy.ValueType
     privileged: _builtins.bool
     """90 and above need feature level 3.
@@ -682,7 +682,7 @@ class ContainerSpec(_message.Message):
     network_of: _builtins.str
     """name of the service whose network it shares, slot by slot; then it has no networks"""
     network_shared: _builtins.bool
-    """the other side of it, set at deploy: what listens on its ports may be theirs"""
+    """set at deploy if another service shares its network; that service may be listening on its ports"""
     host_cgroups: _builtins.bool
     """sees the control groups of its host"""
     sealed_environment: _builtins.bytes
@@ -729,7 +729,7 @@ class ContainerSpec(_message.Message):
 
     @_builtins.property
     def ulimits(self) -> _containers.RepeatedCompositeFieldContainer[_containers_pb2.Ulimit]:
-        """24 to 33: what they may hold is said in proto/rules/container_rules.py."""
+        """24 to 33: proto/rules/container_rules.py defines the allowed values."""
 
     @_builtins.property
     def sysctls(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -903,13 +903,13 @@ class Mount(_message.Message):
     tmpfs_mode: _builtins.int
     """0: 01777"""
     no_copy: _builtins.bool
-    """a fresh volume does not begin with what the image has there"""
+    """a new volume is not filled with the image's files at that path"""
     subpath: _builtins.str
     """what of the volume is mounted, a path within it; both need feature level 2"""
     make_subpath: _builtins.bool
-    """where the volume has none, a folder is made"""
+    """create the subpath as a folder if it is missing"""
     create_host_path: _builtins.bool
-    """of a bind: where nothing is there, a folder is made"""
+    """of a bind: create the host path as a folder if it is missing"""
     propagation: _builtins.str
     """of a bind: "rslave", "rshared", ... of mount(8); empty: "rprivate" """
     file_system: _builtins.str
@@ -1016,7 +1016,7 @@ class RestartPolicy(_message.Message):
     delay_ms: _builtins.int
     """first wait; doubles with each failure up to five minutes"""
     max_attempts: _builtins.int
-    """0: no bound"""
+    """0: no limit"""
     window_ms: _builtins.int
     """a run longer than this clears the count; 0: 10 s"""
     def __init__(
@@ -1075,7 +1075,7 @@ class PortSpec(_message.Message):
     name: _builtins.str
     """for SRV records: _NAME._PROTOCOL.SERVICE; may be empty"""
     published_last: _builtins.int
-    """any free port from `published` to this one, chosen at deploy; 0: no other will do"""
+    """any free port from `published` to this one, chosen at deploy; 0: exactly `published`"""
     def __init__(
         self,
         *,
@@ -1133,7 +1133,7 @@ class Balance(_message.Message):
     load: Global___LoadMeasure.ValueType
     @_builtins.property
     def weights(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostWeight]:
-        """the first that holds counts; none: 1"""
+        """the first matching rule applies; none: 1"""
 
     def __init__(
         self,
@@ -1179,7 +1179,7 @@ class Dependency(_message.Message):
     """name within the app"""
     condition: Global___Dependency.Condition.ValueType
     restart: _builtins.bool
-    """its tasks are replaced whenever an operator has those of the other replaced"""
+    """its tasks are replaced whenever an operator replaces those of the dependency"""
     def __init__(
         self,
         *,
@@ -1197,7 +1197,7 @@ Global___Dependency: _TypeAlias = Dependency  # noqa: Y015
 
 @_typing.final
 class Placement(_message.Message):
-    """how a service's tasks lie to each other and to other services; beyond constraints"""
+    """how a service's tasks are placed relative to each other and to other services; beyond constraints"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1206,7 +1206,7 @@ class Placement(_message.Message):
     PACK_FIELD_NUMBER: _builtins.int
     AFFINITIES_FIELD_NUMBER: _builtins.int
     per_node_max: _builtins.int
-    """replicas on one host; 0: no bound"""
+    """replicas on one host; 0: no limit"""
     pack: _builtins.bool
     """onto the fullest hosts that have room, rather than spread"""
     @_builtins.property
@@ -1246,13 +1246,13 @@ class Affinity(_message.Message):
     constraint: _builtins.str
     """hosts that are preferred (anti: avoided): "node.labels.disk == ssd" """
     same: _builtins.str
-    """what "near" means, beside the service: "node.labels.zone"; empty: the same host"""
+    """the topology key for affinity to the service: "node.labels.zone"; empty: the same host"""
     anti: _builtins.bool
     """away from, rather than near"""
     required: _builtins.bool
-    """rather pending than elsewhere; of services only"""
+    """stay pending rather than run elsewhere; only for affinity to services"""
     weight: _builtins.int
-    """of a preference, beside the others: 1..100; 0: 1"""
+    """of a preference, relative to the others: 1..100; 0: 1"""
     def __init__(
         self,
         *,
@@ -1282,7 +1282,7 @@ class Job(_message.Message):
     KEEP_FIELD_NUMBER: _builtins.int
     ONCE_FIELD_NUMBER: _builtins.int
     parallelism: _builtins.int
-    """tasks of one run at once; 0: no bound"""
+    """tasks of one run at once; 0: no limit"""
     deadline_ms: _builtins.int
     """of a run, from its beginning; 0: none"""
     keep: _builtins.int
@@ -1318,16 +1318,16 @@ class Schedule(_message.Message):
     class _OverlapEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Schedule._Overlap.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         OVERLAP_FORBID: Schedule._Overlap.ValueType  # 0
-        """the moment is passed over"""
+        """the new run is skipped"""
         OVERLAP_ALLOW: Schedule._Overlap.ValueType  # 1
         OVERLAP_REPLACE: Schedule._Overlap.ValueType  # 2
         """the earlier run is stopped"""
 
     class Overlap(_Overlap, metaclass=_OverlapEnumTypeWrapper):
-        """a moment comes while an earlier run goes on"""
+        """what happens if a run is due while an earlier one is active"""
 
     OVERLAP_FORBID: Schedule.Overlap.ValueType  # 0
-    """the moment is passed over"""
+    """the new run is skipped"""
     OVERLAP_ALLOW: Schedule.Overlap.ValueType  # 1
     OVERLAP_REPLACE: Schedule.Overlap.ValueType  # 2
     """the earlier run is stopped"""
@@ -1341,7 +1341,7 @@ class Schedule(_message.Message):
     time_zone: _builtins.str
     """IANA name; empty: UTC"""
     run_missed: _builtins.bool
-    """a moment that nobody led at is made up for once; false: passed over"""
+    """a run that was due while there was no leader is made up once; false: it is skipped"""
     overlap: Global___Schedule.Overlap.ValueType
     def __init__(
         self,
@@ -1372,7 +1372,7 @@ class JobRun(_message.Message):
     class _OutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[JobRun._Outcome.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         OUTCOME_NONE: JobRun._Outcome.ValueType  # 0
-        """it goes on"""
+        """it is still running"""
         OUTCOME_SUCCEEDED: JobRun._Outcome.ValueType  # 1
         OUTCOME_FAILED: JobRun._Outcome.ValueType  # 2
         OUTCOME_STOPPED: JobRun._Outcome.ValueType  # 3
@@ -1380,7 +1380,7 @@ class JobRun(_message.Message):
 
     class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
     OUTCOME_NONE: JobRun.Outcome.ValueType  # 0
-    """it goes on"""
+    """it is still running"""
     OUTCOME_SUCCEEDED: JobRun.Outcome.ValueType  # 1
     OUTCOME_FAILED: JobRun.Outcome.ValueType  # 2
     OUTCOME_STOPPED: JobRun.Outcome.ValueType  # 3
@@ -1399,10 +1399,10 @@ class JobRun(_message.Message):
     number: _builtins.int
     """from 1, unique in the service"""
     moment_unix_ms: _builtins.int
-    """of the schedule; 0: it was begun by a deploy or by hand"""
+    """the scheduled time; 0: it was started by a deploy or by hand"""
     started_unix_ms: _builtins.int
     finished_unix_ms: _builtins.int
-    """0: it goes on"""
+    """0: it is still running"""
     outcome: Global___JobRun.Outcome.ValueType
     message: _builtins.str
     """why it failed or was stopped"""
@@ -1630,7 +1630,7 @@ class ServiceSpec(_message.Message):
 
     @_builtins.property
     def policy(self) -> _policies_pb2.ServicePolicy:
-        """absent: only policies that are applied apart concern it"""
+        """absent: only standalone policies apply to it"""
 
     @_builtins.property
     def job(self) -> Global___Job: ...
@@ -1652,7 +1652,7 @@ class ServiceSpec(_message.Message):
 
     @_builtins.property
     def external_volumes(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """the same of the volumes that its mounts name"""
+        """likewise for the volumes that its mounts name"""
 
     @_builtins.property
     def update(self) -> _rollouts_pb2.UpdateConfig: ...
@@ -1668,7 +1668,7 @@ class ServiceSpec(_message.Message):
     def precedence(self) -> _precedence_pb2.Precedence: ...
     @_builtins.property
     def autoscale(self) -> _autoscale_pb2.Autoscale:
-        """absent: `replicas` are as the operator says"""
+        """absent: the operator sets `replicas`"""
 
     @_builtins.property
     def links(self) -> _containers.RepeatedCompositeFieldContainer[Global___Link]: ...
@@ -1832,13 +1832,13 @@ class Service(_message.Message):
     vip: _builtins.str
     """leased; empty where the service has no network"""
     image_digest: _builtins.str
-    """manifest digest resolved at deploy; empty: image unknown as yet"""
+    """manifest digest resolved at deploy; empty: the image is not known yet"""
     removing: _builtins.bool
     """tasks are being stopped; deleted when the last is gone"""
     run_count: _builtins.int
     """number of the last run"""
     scheduled_to_unix_ms: _builtins.int
-    """moments of the schedule up to here have been dealt with; 0: it begins now"""
+    """scheduled times up to here have been handled; 0: the schedule begins now"""
     next_run_unix_ms: _builtins.int
     """by the schedule; 0: never"""
     deployed: _builtins.int
@@ -1868,7 +1868,7 @@ class Service(_message.Message):
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
     def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___JobRun]:
-        """of a job, oldest first: those that go on, and the last ones that ended"""
+        """of a job, oldest first: the active runs, and the last ones that ended"""
 
     @_builtins.property
     def rollout(self) -> _rollouts_pb2.Rollout:
@@ -2012,7 +2012,7 @@ class Revision(_message.Message):
     failed: _builtins.bool
     """its rollout was not done when the next began"""
     back_to: _builtins.int
-    """it was the same as this one"""
+    """the revision that it was a rollback to"""
     actor: _builtins.str
     """who deployed it; empty: the cluster did, or it is not known"""
     @_builtins.property
@@ -2055,7 +2055,7 @@ class Network(_message.Message):
     ordinal: _builtins.int
     """small number, unique in the cluster"""
     ipv6_disabled: _builtins.bool
-    """its members do not reach each other by IPv6 within it, and have no AAAA names"""
+    """its members do not reach each other by IPv6 within it, and have no AAAA records"""
     closed: _builtins.bool
     """its members reach each other only where a policy says so"""
     shared_name: _builtins.str
@@ -2152,19 +2152,19 @@ class Volume(_message.Message):
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
     removing: _builtins.bool
-    """to be deleted, data and all, when its app's last service is gone"""
+    """to be deleted with its data when its app's last service is gone"""
     discard: _builtins.bool
-    """which it is: its host deletes the data and says so, and then it is forgotten"""
+    """deletion has begun: its host deletes the data and reports that, and then the object is removed"""
     shared_name: _builtins.str
-    """as of a network"""
+    """as in Network"""
     seeded: _builtins.bool
     """it began with files of the project, and follows them"""
     unchanged: _builtins.bool
-    """nothing but what it began with was in it when its host last looked"""
+    """it held only its initial files when its host last checked"""
     pool: _builtins.str
     """on its host"""
     created: _builtins.bool
-    """its data exist; no task has it before"""
+    """its data exist; no task gets it before"""
     size_bytes: _builtins.int
     """that it has now"""
     problem: _builtins.str
@@ -2409,9 +2409,9 @@ class Task(_message.Message):
     run: _builtins.int
     """JobRun's number, of a job"""
     shares_with: _builtins.str
-    """id of the task whose namespaces it has joined, where its spec says sharing"""
+    """id of the task whose namespaces it has joined, if its spec has `sharing`"""
     inherits: _builtins.str
-    """id of the first task that had its volumes without a name; empty: they are new"""
+    """id of the first task that had its anonymous volumes; empty: they are new"""
     interrupted: _builtins.bool
     """it was told to stop before it had ended; unset where `desired` was never changed"""
     fenced: _builtins.bool
@@ -2678,11 +2678,11 @@ class TaskStatus(_message.Message):
     balance_weight: _builtins.int
     """of a service balanced by load: set by the leader, never reported; 0: not yet"""
     end_unseen: _builtins.bool
-    """nobody saw how it ended: its host went down, or containerd lost it"""
+    """its exit was not observed: its host went down, or containerd lost it"""
     fenced_volume_id: _builtins.str
     """the fence killed it, because the lease of this volume ran out; `message` says why"""
     keeps_data: _builtins.bool
-    """it has volumes without a name, by its spec or its image"""
+    """it has anonymous volumes, from its spec or its image"""
     host_restarts: _builtins.int
     """how often its host has started it again by itself, without a leader"""
     primary: _builtins.bool
@@ -2709,7 +2709,7 @@ class TaskStatus(_message.Message):
     """by StopTask, so exit code 0 does not mean that its work is done"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
-        """of a pending task: what keeps hosts from it, as far as planners act on it"""
+        """of a pending task: why hosts reject it, limited to the reasons that planners act on"""
 
     @_builtins.property
     def disk_stop(self) -> _disk_pb2.DiskStop:
@@ -2810,7 +2810,7 @@ class Endpoint(_message.Message):
     ready: _builtins.bool
     """false: listed in DNS by its own name only"""
     weight: _builtins.int
-    """its share where the policy weighs; 0: as 1"""
+    """its share under weighted balancing; 0: 1"""
     zone: _builtins.str
     """of its host"""
     generation: _builtins.int
@@ -2822,7 +2822,7 @@ class Endpoint(_message.Message):
     kept: _builtins.bool
     """its host restarts it, and it gets traffic whenever that host finds it ready"""
     away: _builtins.bool
-    """not ready only because the leader has not heard of it from that host"""
+    """not ready only because that host has not reported it to the leader"""
     unreachable: _builtins.bool
     """the overlay does not reach its host"""
     primary: _builtins.bool
@@ -3023,7 +3023,7 @@ class Frontend(_message.Message):
     def autoscale(self) -> _autoscale_pb2.Autoscale: ...
     @_builtins.property
     def scraped(self) -> _containers.RepeatedCompositeFieldContainer[_autoscale_pb2.ScrapedMetric]:
-        """what hosts are to ask its tasks for"""
+        """the metrics that hosts scrape from its tasks"""
 
     @_builtins.property
     def fixed_addresses(self) -> _containers.MessageMap[_builtins.str, _containers_pb2.StringList]:
@@ -3118,7 +3118,7 @@ class Image(_message.Message):
     """the repository that it was pulled from, or "local"; empty for shared images"""
     volumes_known: _builtins.bool
     runs_nginx: _builtins.bool
-    """by its command or variables; earlier versions did not look"""
+    """by its command or variables; earlier versions did not check"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: normalised reference, docker.io/library/redis:7"""

@@ -69,11 +69,11 @@ class Region(_message.Message):
     GATEWAY_PROBLEM_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     report_sha256: _builtins.bytes
-    """as it gave it"""
+    """as the peer sent it"""
     state: Global___Region.State.ValueType
     state_since_unix_ms: _builtins.int
     problem: _builtins.str
-    """why it is silent or refusing, in words"""
+    """explains why it is silent or refusing"""
     round_trip_ms: _builtins.int
     """between the leaders; written only when it has changed much; 0: not measured yet"""
     account_id: _builtins.str
@@ -83,12 +83,12 @@ class Region(_message.Message):
     invited_ca_sha256: _builtins.bytes
     """by which it is known until its first report"""
     gateway_problem: _builtins.str
-    """why its exports cannot be reached from this region's leader, in words"""
+    """explains why its exports cannot be reached from this region's leader"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
     def report(self) -> Global___RegionReport:
-        """what it last said of itself"""
+        """its latest report about itself"""
 
     @_builtins.property
     def fixed_addresses(self) -> _containers.RepeatedCompositeFieldContainer[_accounts_api_pb2.VoterAddress]:
@@ -140,7 +140,7 @@ class RegionReport(_message.Message):
     ca_pem: _builtins.bytes
     """the CAs that it trusts now: two during a rotation, else one"""
     unheard: _builtins.bool
-    """it takes the region that it tells this for silent"""
+    """the sender considers the receiving region silent"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedCompositeFieldContainer[_accounts_api_pb2.VoterAddress]: ...
     @_builtins.property

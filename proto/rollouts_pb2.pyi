@@ -29,7 +29,7 @@ class _UpdateOrderEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_UpdateOrd
     UPDATE_ORDER_UNSPECIFIED: _UpdateOrder.ValueType  # 0
     """start first; tasks that keep data in a volume stop first"""
     UPDATE_ORDER_START_FIRST: _UpdateOrder.ValueType  # 1
-    """the same, and said"""
+    """the same, set explicitly"""
     UPDATE_ORDER_STOP_FIRST: _UpdateOrder.ValueType  # 2
 
 class UpdateOrder(_UpdateOrder, metaclass=_UpdateOrderEnumTypeWrapper): ...
@@ -37,7 +37,7 @@ class UpdateOrder(_UpdateOrder, metaclass=_UpdateOrderEnumTypeWrapper): ...
 UPDATE_ORDER_UNSPECIFIED: UpdateOrder.ValueType  # 0
 """start first; tasks that keep data in a volume stop first"""
 UPDATE_ORDER_START_FIRST: UpdateOrder.ValueType  # 1
-"""the same, and said"""
+"""the same, set explicitly"""
 UPDATE_ORDER_STOP_FIRST: UpdateOrder.ValueType  # 2
 Global___UpdateOrder: _TypeAlias = UpdateOrder  # noqa: Y015
 
@@ -48,7 +48,7 @@ class _FailureAction:
 class _FailureActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FailureAction.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     FAILURE_ACTION_UNSPECIFIED: _FailureAction.ValueType  # 0
-    """wait while a new task that failed is not up again"""
+    """wait until a failed new task is up again"""
     FAILURE_ACTION_PAUSE: _FailureAction.ValueType  # 1
     """until someone resumes it"""
     FAILURE_ACTION_CONTINUE: _FailureAction.ValueType  # 2
@@ -57,7 +57,7 @@ class _FailureActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Failure
 class FailureAction(_FailureAction, metaclass=_FailureActionEnumTypeWrapper): ...
 
 FAILURE_ACTION_UNSPECIFIED: FailureAction.ValueType  # 0
-"""wait while a new task that failed is not up again"""
+"""wait until a failed new task is up again"""
 FAILURE_ACTION_PAUSE: FailureAction.ValueType  # 1
 """until someone resumes it"""
 FAILURE_ACTION_CONTINUE: FailureAction.ValueType  # 2
@@ -71,23 +71,23 @@ class _CheckState:
 class _CheckStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CheckState.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     CHECK_STATE_UNSPECIFIED: _CheckState.ValueType  # 0
-    """not known yet: steps are not left by themselves"""
+    """not known yet: steps do not advance automatically"""
     CHECK_STATE_GOOD: _CheckState.ValueType  # 1
     CHECK_STATE_BAD: _CheckState.ValueType  # 2
-    """for a moment; soon it goes back"""
+    """transient: a rollback follows soon"""
 
 class CheckState(_CheckState, metaclass=_CheckStateEnumTypeWrapper): ...
 
 CHECK_STATE_UNSPECIFIED: CheckState.ValueType  # 0
-"""not known yet: steps are not left by themselves"""
+"""not known yet: steps do not advance automatically"""
 CHECK_STATE_GOOD: CheckState.ValueType  # 1
 CHECK_STATE_BAD: CheckState.ValueType  # 2
-"""for a moment; soon it goes back"""
+"""transient: a rollback follows soon"""
 Global___CheckState: _TypeAlias = CheckState  # noqa: Y015
 
 @_typing.final
 class UpdateConfig(_message.Message):
-    """absent: one task at a time, and as the enums say"""
+    """absent: one task at a time, with the enums' defaults"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -103,7 +103,7 @@ class UpdateConfig(_message.Message):
     """between a group that has settled and the next"""
     failure_action: Global___FailureAction.ValueType
     monitor_ms: _builtins.int
-    """failures of new tasks count so long; the end of the update waits so long"""
+    """how long failures of new tasks count, and how long the end of the update waits"""
     max_failure_millionths: _builtins.int
     """of the tasks, that may fail before the action is taken"""
     order: Global___UpdateOrder.ValueType
@@ -187,7 +187,7 @@ class RolloutSpec(_message.Message):
 
     @_builtins.property
     def check(self) -> Global___RolloutCheck:
-        """canary: what its new tasks say of themselves"""
+        """canary: a check of the metrics of its new tasks"""
 
     def __init__(
         self,
@@ -213,14 +213,14 @@ class RolloutCheck(_message.Message):
     OF_FIELD_NUMBER: _builtins.int
     MAX_MILLIONTHS_FIELD_NUMBER: _builtins.int
     max_millionths: _builtins.int
-    """more: the rollout goes back"""
+    """above this, the rollout is rolled back"""
     @_builtins.property
     def metric(self) -> _autoscale_pb2.ScrapedMetric:
-        """the target says nothing here"""
+        """its target is ignored here"""
 
     @_builtins.property
     def of(self) -> _autoscale_pb2.ScrapedMetric:
-        """absent: `metric` of a task, on average; else its share of this, of all new tasks"""
+        """absent: the average of `metric` per task; else its ratio to this metric, over all new tasks"""
 
     def __init__(
         self,
@@ -254,7 +254,7 @@ class Rollout(_message.Message):
         STATE_FAILED: Rollout._State.ValueType  # 3
         """paused, since too many new tasks failed"""
         STATE_WAITING: Rollout._State.ValueType  # 4
-        """a step is done; goes on when it is promoted"""
+        """a step is done; continues when it is promoted"""
         STATE_DONE: Rollout._State.ValueType  # 5
 
     class State(_State, metaclass=_StateEnumTypeWrapper): ...
@@ -265,7 +265,7 @@ class Rollout(_message.Message):
     STATE_FAILED: Rollout.State.ValueType  # 3
     """paused, since too many new tasks failed"""
     STATE_WAITING: Rollout.State.ValueType  # 4
-    """a step is done; goes on when it is promoted"""
+    """a step is done; continues when it is promoted"""
     STATE_DONE: Rollout.State.ValueType  # 5
 
     STATE_FIELD_NUMBER: _builtins.int
@@ -291,27 +291,27 @@ class Rollout(_message.Message):
     REVERT_REFUSED_FIELD_NUMBER: _builtins.int
     state: Global___Rollout.State.ValueType
     generation: _builtins.int
-    """what it brings"""
+    """that it rolls out"""
     message: _builtins.str
-    """why it is not done, or went back, in words"""
+    """explains why it is not done, or was rolled back"""
     reason: _builtins.str
-    """what changed, in words"""
+    """describes what changed"""
     started_unix_ms: _builtins.int
     ended_unix_ms: _builtins.int
     settled_unix_ms: _builtins.int
-    """since when no new task is on its way; 0: one is"""
+    """since when no new task has been starting; 0: one is starting"""
     step: _builtins.int
     """steps that are done"""
     back_to: _builtins.int
-    """revision that it goes back to; 0: it goes forward"""
+    """revision that it rolls back to; 0: it is not a rollback"""
     begun: _builtins.bool
-    """tasks that were right already have been taken over"""
+    """tasks that already matched have been adopted"""
     check_state: Global___CheckState.ValueType
     """of a canary with a check"""
     check_message: _builtins.str
-    """in words"""
+    """explains `check_state`"""
     released: _builtins.bool
-    """what it depends on was as it must be, once: it is not held back again"""
+    """its dependencies were satisfied once, so it is not held back again"""
     actor: _builtins.str
     """who started it; empty: the cluster did, or it is not known"""
     of_app: _builtins.bool
@@ -325,7 +325,7 @@ class Rollout(_message.Message):
     def failed_slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def config(self) -> Global___UpdateConfig:
-        """of a way back"""
+        """of a rollback"""
 
     @_builtins.property
     def author(self) -> Global___Author:

@@ -239,7 +239,7 @@ class GetRotationReply(_message.Message):
     def rotation(self) -> Global___Rotation: ...
     @_builtins.property
     def waiting_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """in words"""
+        """messages for display"""
 
     @_builtins.property
     def absent_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

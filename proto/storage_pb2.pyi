@@ -112,7 +112,7 @@ class HostStorage(_message.Message):
     LACKS_TRACING_FIELD_NUMBER: _builtins.int
     UNUSED_FIELD_NUMBER: _builtins.int
     watchdog: _builtins.bool
-    """it resets where its fence fails"""
+    """a watchdog resets the host if its fence fails"""
     lacks_tracing: _builtins.bool
     """its kernel cannot track the changed blocks of ext4 images"""
     @_builtins.property
@@ -476,7 +476,7 @@ class VolumeCopy(_message.Message):
     current: _builtins.bool
     """the volume is not in use, and the copy has all of it"""
     discard: _builtins.bool
-    """its host deletes it and says so"""
+    """its host deletes it and reports that"""
     problem: _builtins.str
     """why the last transfer failed"""
     shrunk: _builtins.bool
@@ -895,7 +895,7 @@ Global___VolumeFailure: _TypeAlias = VolumeFailure  # noqa: Y015
 
 @_typing.final
 class VolumeReport(_message.Message):
-    """all that a host has to say of a volume; replaces the report before"""
+    """a host's complete status of a volume; replaces the previous report"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1187,7 +1187,7 @@ Global___VolumeRefill: _TypeAlias = VolumeRefill  # noqa: Y015
 
 @_typing.final
 class Anonymous(_message.Message):
-    """whose an anonymous volume is"""
+    """identifies the owner of an anonymous volume"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1834,7 +1834,7 @@ class ChangeVolumeRequest(_message.Message):
     @_builtins.property
     def backup(self) -> _backup_policy_pb2.BackupPolicy:
         """540 and above need feature level 9, and a volume that no Compose file defines.
-        empty fields stay as they are; needs `force` if it removes backups
+        empty fields stay unchanged; needs `force` if it removes backups
         """
 
     def __init__(

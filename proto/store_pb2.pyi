@@ -40,7 +40,7 @@ class Transaction(_message.Message):
     actor: _builtins.str
     """who asked: "operator/anna", "node/<id>", "leader" """
     feature_level: _builtins.int
-    """that a member needs to carry it out; 0 means 1; who knows less stops before it"""
+    """that a member needs to apply it; 0 means 1; a member with a lower level stops before it"""
     @_builtins.property
     def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]: ...
     def __init__(
@@ -132,7 +132,7 @@ class TransactionResult(_message.Message):
     revision: _builtins.int
     """of the store after it (also where it failed)"""
     message: _builtins.str
-    """what is wrong, for a person"""
+    """describes what is wrong"""
     table: _builtins.str
     """where it failed"""
     id: _builtins.str

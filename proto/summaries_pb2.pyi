@@ -82,7 +82,7 @@ class SummaryQuery(_message.Message):
     after: _builtins.str
     """`next` of the page before"""
     search: _builtins.str
-    """words that must all occur, in any case"""
+    """search terms that must all occur, ignoring case"""
     problems: _builtins.bool
     """only rows with a problem; warnings among events; audit records not allowed"""
     app: _builtins.str
@@ -920,7 +920,7 @@ class PageChange(_message.Message):
     query: _builtins.int
     """position in the request"""
     reset: _builtins.bool
-    """forget the rows that you have"""
+    """discard the rows received so far"""
     next: _builtins.str
     total: _builtins.int
     @_builtins.property

@@ -82,7 +82,7 @@ class Webhook(_message.Message):
     only_app: _builtins.str
     """empty: events of all apps, and those of no app"""
     problem: _builtins.str
-    """why the last events were not taken; empty: they were"""
+    """why the last events were not accepted; empty: they were"""
     confined: _builtins.bool
     """to the events and records of its tenant, and to addresses outside the cluster"""
     audit_revision: _builtins.int
@@ -146,7 +146,7 @@ Global___Webhook: _TypeAlias = Webhook  # noqa: Y015
 
 @_typing.final
 class Notice(_message.Message):
-    """What one webhook has to hear, or has heard, of one alert. Deleted when it has been told of the alert's end."""
+    """The delivery state of one alert for one webhook. Deleted once the alert's end has been delivered."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -156,7 +156,7 @@ class Notice(_message.Message):
     SENT_UNIX_MS_FIELD_NUMBER: _builtins.int
     webhook_id: _builtins.str
     sent_unix_ms: _builtins.int
-    """0: the webhook has not taken it yet"""
+    """0: the webhook has not accepted it yet"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
