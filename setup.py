@@ -1,4 +1,4 @@
-"""What a wheel contains: one package `fairway`, with the folders of the source tree inside. The rest is in setup.cfg.
+"""Packs the source tree's folders into one package, `fairway`, for a wheel. The other settings are in setup.cfg.
 
 A development install leaves the folders where they are, so that editors and type checkers find `net`, `cli` and so on.
 """
@@ -20,7 +20,7 @@ def packages(*folders: str) -> list[str]:
 
 
 class FreshBuild(build_py):
-    """setuptools packs whatever an earlier build left behind, such as folders that have moved since."""
+    """Builds from scratch, because setuptools packs whatever an earlier build left behind, such as moved folders."""
 
     def run(self) -> None:
         if not self.editable_mode:

@@ -1,1 +1,1 @@
-"""The installed package: a wheel has all folders of the source tree inside this one (see setup.py)."""
+"""Holds all folders of the source tree when it is installed from a wheel (see setup.py)."""

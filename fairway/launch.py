@@ -1,4 +1,4 @@
-"""Fairway's commands, from the source tree and from an installed wheel.
+"""Launches Fairway's commands, from the source tree or from an installed wheel.
 
 Modules import each other by the names of their folders (`from net import ...`). A wheel has these folders inside this
 package, where their names clash with no other distribution. So this package's own folder goes first on the search path.

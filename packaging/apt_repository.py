@@ -1,4 +1,4 @@
-"""A signed apt repository as a folder of static files."""
+"""Builds a signed apt repository as a folder of static files."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
 
 @dataclass(frozen=True)
 class Signer:
-    """GnuPG with a keyring of its own."""
+    """Runs GnuPG with a private keyring."""
 
     home: Path
 
@@ -35,7 +35,7 @@ class Signer:
 
 @contextlib.contextmanager
 def signer(key: Path, *, create: bool) -> Iterator[Signer]:
-    """`key` holds an OpenPGP secret key. Raises ValueError at once if it cannot sign."""
+    """Yields a signer for the OpenPGP secret key in `key`. Raises ValueError at once if it cannot sign."""
     with tempfile.TemporaryDirectory(prefix="gpg-") as home:
         made = Signer(Path(home))
         try:

@@ -1,4 +1,4 @@
-"""What the builds of the packages share: the source tree, wheels, programs and progress."""
+"""Provides what all package builds share: the source tree, wheels, programs and progress output."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def wheel_of(project: Path, folder: Path) -> Path:
 
 
 def whole_wheel(work: Path) -> Path:
-    """From a copy, because setuptools writes beside what it builds."""
+    """Builds the full wheel from a copy of the source, because setuptools writes into the tree that it builds."""
     say("building the wheel of Fairway")
     hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml
     left_out = shutil.ignore_patterns(*hidden, "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")

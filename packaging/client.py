@@ -1,4 +1,4 @@
-"""`./run package --client`: builds the wheel `fairway_client`, the command line without the daemon."""
+"""Builds the wheel `fairway_client`, the command line without the daemon (`./run package --client`)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,11 @@ def main() -> None:
 
 
 def build_wheel(work: Path, whole: Path) -> Path:
-    """The launcher holds the other folders, as in the whole package, and the whole wheel for `init` and `upgrade`."""
+    """Builds the client's wheel.
+
+    The launcher's package holds the other folders, as in the full wheel, and the full wheel itself for `init` and
+    `upgrade`.
+    """
     say("building the wheel of the client")
     left_out = shutil.ignore_patterns(*LEFT_OUT)
     shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)

@@ -1,4 +1,4 @@
-"""`./run package`: builds the Debian package of this source tree, for this machine's architecture."""
+"""Builds the Debian package of this source tree for this machine's architecture (`./run package`)."""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ def _unzip(wheel: Path, folder: Path) -> None:
 
 
 def _add_programs(root: Path, build: Path, version: str) -> None:
-    """They name the folder that a host copies the build to, which is called after all that is in it."""
+    """Adds the programs. They name the folder that a host copies the build to, which is named by its content."""
     name = f"{version}-{hashlib.sha256(_listing(build, 'sha256').encode()).hexdigest()[:12]}"
     _write(build / "pyvenv.cfg", "home = /usr/bin\ninclude-system-site-packages = false\n")
     for program, place in PROGRAMS.items():

@@ -1,4 +1,4 @@
-"""`./run release`: builds all files of a release."""
+"""Builds all files of a release (`./run release`)."""
 
 from __future__ import annotations
 

@@ -41,8 +41,11 @@ def admit(draft: Draft, cause: Cause, plan: Plan[object]) -> None:
 
 
 def _rights_now(store: Store, cause: Cause) -> Rights:
-    """Expiry does not count, since a pipeline's token ends with its job. An author who is gone or unknown keeps only
-    the right to the app itself, so that an ordinary app still returns to a release that works."""
+    """Returns the rights that the author of a change has now.
+
+    Expiry does not count, since a pipeline's token ends with its job. An author who is gone or unknown keeps only the
+    right to the app itself, so that an ordinary app still returns to a release that works.
+    """
     author, root = cause.author, rights_of(store, None, 0)
     if author is None or (not author.kind and cause.actor == root.actor):
         return root

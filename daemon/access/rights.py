@@ -24,7 +24,7 @@ ACTOR_CHARACTERS_MAX = 128  # as another region gives it
 
 @dataclass(frozen=True)
 class Rights:
-    actor: str  # for people and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
+    actor: str  # for display and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
     grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
     expires_unix_ms: int = 0
     through: str = ""  # the account of the region that forwarded the call

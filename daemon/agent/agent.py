@@ -123,25 +123,20 @@ class Agent:
     # ---- what the leader's session calls ------------------------------------------------------------
 
     def first_report(self) -> HostReport:
-        """See SessionHost."""
         report = self._reports.first(self._address())
         report.digests.update(self.view.digests)
         return report
 
     def address(self) -> str:
-        """See SessionHost."""
         return self._address()
 
     def next_report(self) -> HostReport:
-        """See SessionHost."""
         return self._reports.next()
 
     async def wait_report(self) -> None:
-        """See SessionHost."""
         await self._reports.wait()
 
     async def instructed(self, instruction: HostInstruction) -> None:
-        """See SessionHost."""
         if instruction.HasField("state"):
             self._refuse_older(instruction.state)
             kinds = self.view.apply(instruction.state)
@@ -165,14 +160,12 @@ class Agent:
         self._state_received_s = now_s
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
-        """See SessionHost."""
         self._floating.acknowledged(sent_s)
         if self._contact is not None:
             self._contact.acknowledged(sent_s)
         self._clock.answered(trio.current_time() - sent_s, leader_unix_ms, self._now_unix_ms())
 
     def removed(self) -> None:
-        """See SessionHost."""
         self.removed_from_cluster.set()
 
     # ---- what task runners ask -----------------------------------------------------------------------

@@ -396,7 +396,10 @@ class Sessions:
             session.notify()
 
     def _batch_wait_s(self) -> float:
-        """A host has one report under way, so a longer wait also merges the steps of its tasks into fewer reports."""
+        """Returns how long to collect reports before committing them.
+
+        A host has one report under way, so a longer wait also merges the steps of its tasks into fewer reports.
+        """
         if self.reports_waiting() >= REPORTS_AT_ONCE_MAX:
             return BATCH_WAIT_S_MIN
         hold_s = hold_s_for(self._reporters.count((), trio.current_time()))

@@ -52,7 +52,10 @@ class Request:
 
 @dataclass(frozen=True)
 class Response:
-    """`body` is what arrived within the request's limits; `complete` is whether that is all of it."""
+    """Holds an HTTP response.
+
+    `body` is what arrived within the request's limits; `complete` is whether that is all of it.
+    """
 
     status: int
     body: bytes = field(default=b"", repr=False)

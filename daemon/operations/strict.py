@@ -38,7 +38,7 @@ FROM_THEN_ON = (
 
 
 def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
-    """Running services keep what they use, by permissions that name them. Raises Refused."""
+    """Makes the cluster strict. Running services keep what they use, by permissions that name them. Raises Refused."""
     store, cluster = draft.store, cluster_of(draft.store)
     reply = MakeStrictReply(was_strict=cluster.strict, still_open=_still_open(store))
     if cluster.strict:

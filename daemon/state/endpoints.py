@@ -107,7 +107,10 @@ def _may_return(task: objects.Task) -> bool:
 
 
 def _serves_to_its_end(task: objects.Task) -> bool:
-    """Many programs ignore their stop signal, or serve while they finish. Probes and hooks expect a withdrawal."""
+    """Returns whether a stopping task may get traffic until it exits.
+
+    Many programs ignore their stop signal, or serve while they finish. Probes and hooks expect a withdrawal.
+    """
     if wanted(task) or ended(task) or not task.status.up_unix_ms or task.status.health == objects.HEALTH_UNHEALTHY:
         return False
     return not (spec_of(task).container.HasField("probes") or spec_of(task).container.pre_stop or task.fenced)

@@ -1,4 +1,4 @@
-"""A service is exported only while `fairway allow export` covers it. Pure."""
+"""Checks that `fairway allow export` covers a service, which is exported only while it does. Pure."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from spec.volumes.trash import is_named
 
 M = TypeVar("M", bound=Message)
 
-PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and looked at in every plan
+PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and examined in every plan
 
 
 class TenantObjects:

@@ -171,19 +171,19 @@ class OtherFirewalls:
 
 
 def in_the_way(prefix: str) -> list[str]:
-    """See `OtherFirewalls.in_the_way`."""
+    """Calls `OtherFirewalls.in_the_way` on a temporary instance."""
     with closing(OtherFirewalls(prefix)) as firewalls:
         return firewalls.in_the_way()
 
 
 def closed_inputs(prefix: str) -> list[str]:
-    """See `OtherFirewalls.closed_inputs`."""
+    """Calls `OtherFirewalls.closed_inputs` on a temporary instance."""
     with closing(OtherFirewalls(prefix)) as firewalls:
         return firewalls.closed_inputs()
 
 
 def locked(prefix: str) -> list[str]:
-    """See `OtherFirewalls.locked`."""
+    """Calls `OtherFirewalls.locked` on a temporary instance."""
     with closing(OtherFirewalls(prefix)) as firewalls:
         return firewalls.locked()
 

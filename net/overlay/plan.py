@@ -74,8 +74,8 @@ class _Family(NamedTuple):
 
     number: int
     everywhere: str
-    address: Callable[[str], str]  # of an IPv4 address of ours
-    block: Callable[[str], str]  # of a block or pool
+    address: Callable[[str], str]  # converts a cluster IPv4 address
+    block: Callable[[str], str]  # converts a block or pool
 
 
 def _families(ipv6_prefix: str) -> list[_Family]:
@@ -93,8 +93,6 @@ def overlay_of(
 
     `wireguard` is the device below it if hosts encrypt. `path_mtus` has the MTU, by node id, of each path that cannot
     carry full-size packets.
-
-    `path_mtus`: by node id, of hosts that no packet of the device's full size reaches.
     """
     overlay = overlay_of_hosts(desired, desired.hosts, device, path_mtus)
     overlay.addresses.add(Address(GATEWAY_ADDRESS, SCOPE_LINK, device))

@@ -216,7 +216,7 @@ class TaskInterfaces:
             except KernelError as error:
                 if error.code != errno.EEXIST:
                     raise
-                # Half made, or with another address: the pair is made anew, the namespace is kept.
+                # The pair is incomplete or has another address. Recreate it, and keep the namespace.
                 self._remove_link(name)
                 self._netlink.execute(request)
         finally:

@@ -1,4 +1,4 @@
-"""IP addresses in all their spellings, and those that lead to a host itself or to its cloud's credentials. Pure."""
+"""Parses IP addresses in any notation, and recognises loopback and cloud metadata addresses. Pure."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from typing import Any
 IpAddress = IPv4Address | IPv6Address
 IpNetwork = IPv4Network | IPv6Network
 
-API_NAME = "api.fairway"  # in the certificate of every voter: what clients of the API expect
-# AWS, Google, Azure, OpenStack and others; over IPv6 AWS and Google.
+API_NAME = "api.fairway"  # in the certificate of every voter: the name that API clients expect
+# The IPv4 address is that of AWS, Google, Azure, OpenStack and others. The IPv6 ones are those of AWS and Google.
 METADATA_SERVICES = ("169.254.169.254", "fd00:ec2::254", "fd20:ce::254")
-# Documentation addresses (RFC 5737, RFC 3849): the kernel is asked for the route, nothing is ever sent.
+# Documentation addresses (RFC 5737, RFC 3849), by IP version. They are only used to look up a route; nothing is sent.
 ANYWHERE = {4: "192.0.2.1", 6: "2001:db8::1"}
 _HOST_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252})")
 # RFC 1918, 6598 and 4193
@@ -24,25 +24,30 @@ _NAT64 = IPv6Network("64:ff9b::/96")
 
 
 def parse_address(text: str) -> IpAddress:
-    """Reads an address that a user wrote. Raises ValueError."""
+    """Parses an address that a user wrote. Raises ValueError."""
     return ip_address(_without_zone(text))
 
 
 def parse_network(text: str) -> IpNetwork:
-    """Reads a network, or a single address, that a user wrote. Raises ValueError."""
+    """Parses a network, or a single address, that a user wrote. Raises ValueError."""
     return ip_network(_without_zone(text))
 
 
 def _without_zone(text: str) -> str:
-    """Python accepts fe80::1%eth0. A zone names an interface of one host, so a cluster cannot use it."""
+    """Returns `text`, or raises ValueError if it has an IPv6 zone, as in fe80::1%eth0.
+
+    Python accepts zones, but a zone names an interface of one host, so a cluster cannot use it.
+    """
     if "%" in text:
         raise ValueError(f"{text!r} has a zone; remove the '%' and the interface after it")
     return text
 
 
 def address_in(host: str) -> IpAddress | None:
-    """Where a connection to the host of a URL goes: 127.1, 0x7f000001 and ::ffff:127.0.0.1 are all 127.0.0.1. None
-    for a name."""
+    """Returns the IP address that a URL's host connects to, or None if the host is a name.
+
+    For example, 127.1, 0x7f000001 and ::ffff:127.0.0.1 are all 127.0.0.1.
+    """
     text = _ascii(host).partition("%")[0]
     try:
         found = ip_address(text) if ":" in text else IPv4Address(socket.inet_aton(text))
@@ -54,31 +59,37 @@ def address_in(host: str) -> IpAddress | None:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a name or address can only mean the host that connects to it."""
+    """Returns whether a name or address can only mean the host that connects to it."""
     if (address := address_in(host)) is not None:
         return address.is_loopback or address.is_unspecified
     return f".{_ascii(host).lower()}".endswith(".localhost")
 
 
 def is_metadata(host: str) -> bool:
-    """Also every other link-local address: clouds have further services for the host there."""
+    """Returns whether `host` is the address of a cloud's metadata service.
+
+    Every link-local address counts, because clouds offer further services to the host there.
+    """
     address = address_in(host)
     return address is not None and (address.is_link_local or str(address) in METADATA_SERVICES)
 
 
 def is_on_internet(address: str) -> bool:
-    """Whether packets to a host's address may cross a public network."""
+    """Returns whether packets to a host's address may cross a public network."""
     local = is_in(address, (*PRIVATE_RANGES, _BENCHMARK_RANGE)) or is_loopback(address) or is_metadata(address)
     return address_in(address) is not None and not local
 
 
 def host_port_text(host: str, port: int) -> str:
-    """host:port, with an IPv6 address in brackets."""
+    """Formats HOST:PORT, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def split_place(text: str, default_port: int) -> tuple[str, int]:
-    """(host, port) of "host", "host:port", "10.0.0.1:7445", "fd00::1" or "[fd00::1]:7445". Raises ValueError."""
+    """Splits an address into its host and port. Raises ValueError.
+
+    Accepts "host", "host:port", "10.0.0.1:7445", "fd00::1" and "[fd00::1]:7445".
+    """
     text = text.strip()
     bracketed = re.fullmatch(r"\[([0-9A-Fa-f:.]+)\](?::([0-9]+))?", text)
     if bracketed:
@@ -96,17 +107,18 @@ def split_place(text: str, default_port: int) -> tuple[str, int]:
 
 
 def pools_of(settings: Any) -> tuple[str, ...]:
-    """The CIDRs of tasks and services, of a cluster's NetworkSettings."""
+    """Returns the CIDRs of task and service addresses from a cluster's NetworkSettings."""
     return tuple(filter(None, (settings.host_pool, settings.vip_pool, settings.ipv6_prefix)))
 
 
 def is_in(host: str, cidrs: Iterable[str]) -> bool:
+    """Returns whether `host` is an IP address within one of `cidrs`."""
     address = address_in(host)
     return address is not None and any(address in ip_network(cidr) for cidr in cidrs)
 
 
 def _ascii(host: str) -> str:
-    """As Python passes it to the resolver, which turns full-width digits into plain ones."""
+    """Encodes a host as Python does for the resolver (IDNA), which turns full-width digits into ASCII ones."""
     try:
         return host.encode("idna").decode().rstrip(".")
     except UnicodeError:

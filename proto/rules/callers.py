@@ -1,4 +1,5 @@
-"""Who may call which gRPC method, with which right, and where it runs: one table for all services.
+"""Declares who may call each gRPC method of every service, with which right, and where it runs.
+
 daemon/node/rpc/access.py enforces who calls, and daemon/access/ the rights.
 
 A method that is not here is refused to everybody, and `python -m proto.generate --check` names it.
@@ -23,7 +24,7 @@ from proto.rules.roles import Verb
 
 
 class Who(enum.Flag):
-    """A caller's part in the cluster, as this host knows it now. A removed host has none."""
+    """Names a caller's role in the cluster, as this host knows it now. A removed host has none."""
 
     ROOT = enum.auto()  # through the host's own Unix socket
     ROOT_OF_WORKER = enum.auto()  # the same, on a host that has no say in the cluster
@@ -40,7 +41,7 @@ HOSTS = Who.VOTER | Who.WORKER
 
 
 class Scope(enum.Enum):
-    """Where an operator needs a method's verb."""
+    """Names the scope in which an operator needs a method's verb."""
 
     CLUSTER = "cluster"
     TENANT = "tenant"  # in the tenant of the call, or in the app that it is about
@@ -48,7 +49,7 @@ class Scope(enum.Enum):
 
 
 class ServedBy(enum.Enum):
-    """Which voter serves a method of Control."""
+    """Says which voter serves a method of Control."""
 
     LEADER = enum.auto()
     CURRENT_VOTER = enum.auto()  # any that is up to date, so that a call about a running task outlasts the leader
@@ -182,11 +183,11 @@ for _level, _feature, _names in (
 
 
 def rule_of(path: str) -> Rule:
-    """Of "/service/method"; nobody may call what is not in the table."""
+    """Returns the rule for "/service/method". Nobody may call a method that is not in the table."""
     _, service, method = path.split("/", 2)
     return METHODS.get(service, {}).get(method, Rule(NOBODY))
 
 
 def undeclared(service: str, methods: Iterable[str]) -> list[str]:
-    """Those of a service's methods that the table lacks."""
+    """Returns the service's methods that are missing from the table."""
     return sorted(set(methods) - METHODS.get(service, {}).keys())

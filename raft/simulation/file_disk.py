@@ -64,7 +64,7 @@ class FileDisk(Disk):
         if before != after and self._dice.random() < 0.7:
             self._put(_torn(before, after, self._dice), log_after)
         else:
-            # A log that begins anew has its header synced before its first frame is written (walWriteFrames).
+            # A restarted log has its header synced before its first frame is written (walWriteFrames).
             written = log_after[:WAL_HEADER_BYTES] + log_before[WAL_HEADER_BYTES:]
             self._put(before, _torn(written, log_after, self._dice))
 

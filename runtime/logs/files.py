@@ -67,7 +67,7 @@ class LogFiles:
         self._folder = folder
         self._size_bytes_max = size_bytes_max
         self._files_max = max(1, files_max)
-        self._age_s_max = age_s_max  # 0: no bound
+        self._age_s_max = age_s_max  # 0: no limit
         self.rotated = False  # set on rotation and cleared by the caller
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._number = (numbers(folder) or [1])[-1]

@@ -80,7 +80,7 @@ class Trace:
         return not under_way and self._counted_sectors() == self._sectors
 
     def skip_gap(self) -> None:
-        """Starts counting anew, with a larger buffer."""
+        """Restarts counting, with a larger buffer."""
         self._size_kib = min(2 * self._size_kib, CPU_BUFFER_KIB_MAX)
         with contextlib.suppress(OSError):
             self._size_file.write_text(str(self._size_kib))

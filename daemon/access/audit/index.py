@@ -16,7 +16,7 @@ from proto.process.signals import Signal
 from raft.store import ChangeBatch, Store
 
 TABLE = "audit"
-READ_MAX = 500  # records that are looked at for one page
+READ_MAX = 500  # records that are examined for one page
 PAGE_RECORDS = 50  # a page has more only to end with a whole transaction
 
 

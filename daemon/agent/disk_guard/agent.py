@@ -66,7 +66,7 @@ class DiskGuard:
         self._reported: dict[str, int] = {}
 
     def changed(self) -> None:
-        """Call it when the view has changed."""
+        """Wakes the guard if the relevant parts of the view have changed. Call it after each change of the view."""
         if self._versions != self._view_versions():
             self._changed.set()
 

@@ -45,7 +45,7 @@ class Item:
 
     kind: str  # "image", "unpacked", "partial", "log", "volume", "upload"
     id: str
-    name: str  # for people
+    name: str  # for display
     file_system: int
     parts: Mapping[str, int]  # name, unique on the file system -> bytes
     needed_by: str = ""  # why it must be kept; empty: it is removable

@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
 from proto.process import ticker
 
-POLL_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
+POLL_INTERVAL_S = 1.0  # devices may fail, and be repaired, at any time
 
 
 def encryption_of(cluster: objects.Cluster) -> Encryption:

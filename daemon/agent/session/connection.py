@@ -292,7 +292,7 @@ class LeaderConnection:
         self.connected, self.error, self.is_copy = True, "", False
 
     async def _watch_silence(self, session: _Session, leader: Leader) -> None:
-        """Ends the session if the leader is silent and there is a reason to try anew."""
+        """Ends the session if the leader is silent and there is a reason to try again."""
         while not self._fell_silent:
             with trio.move_on_at(session.heard_s + self._silence_s_max) as session.silence:
                 await trio.sleep_forever()

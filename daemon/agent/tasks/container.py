@@ -125,7 +125,6 @@ class ContainerHost:
         self.changed = changed
 
     async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
-        """See TaskHost."""
         try:
             try:
                 return await self._try_start(task, progress)
@@ -301,17 +300,14 @@ class ContainerHost:
         return found
 
     def keeps_data(self, task: objects.Task) -> bool:
-        """See TaskHost."""
         return task.meta.id in self._keep_data
 
     def filled_targets(self, task: objects.Task) -> Sequence[str]:
-        """See TaskHost."""
         return self._filled.get(task.meta.id, ())
 
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
-        """See TaskHost."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ipv6_servers.follow, task)
             await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
@@ -385,13 +381,11 @@ class ContainerHost:
             await self._network.admitted(task.meta.id)
 
     def linger_s(self, task: objects.Task) -> float:
-        """See TaskHost."""
         if not task.spec.networks:
             return 0.0
         return LINGER_S if self._network.serves(task.service_id) else LINGER_ALONE_S
 
     async def wait_idle(self, task: objects.Task, pid: int) -> None:
-        """See TaskHost."""
         if not task.spec.networks:
             return  # the sockets there may be the whole host's
         with await self._network.inside.sockets(pid) as sockets:
@@ -399,28 +393,27 @@ class ContainerHost:
                 await trio.sleep(IDLE_POLL_S)
 
     async def reset_clients(self, task: objects.Task, pid: int) -> None:
-        """See TaskHost."""
         if task.spec.networks:  # else the sockets there may be the whole host's
             await self._network.reset_clients(task.service_id, task.address, pid)
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
-        """See TaskHost."""
         try:
             return ended(task.meta.id, await stop_container(self._runtime, self._hooks, task))
         except NotFound:
             return None
 
     async def wait_logged(self, task: objects.Task) -> None:
-        """See TaskHost."""
         await self._runtime.wait_logged(task.meta.id)
 
     async def losses(self, task: objects.Task) -> str:
-        """See TaskHost."""
         return await self._project_files.changed(task, keeps_files=self.keeps_data(task))
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
-        """See TaskHost. The layers of an isolated tenant's stopped tasks would escape its quota. A stateful
-        member may keep its role in a file, which must end with it."""
+        """Classifies what the task has written to its writable layer.
+
+        The layers of an isolated tenant's stopped tasks would escape its quota. A stateful member may keep its role in
+        a file, which must end with it.
+        """
         if await self._anonymous.keep_changed_files(task, up_unix_ms):
             self._keep_data.add(task.meta.id)
         if not (is_job(task.spec) or task.spec.HasField("stateful") or self._guard.is_isolated(task)):
@@ -429,18 +422,19 @@ class ContainerHost:
         return objects.TaskStatus.WRITTEN_NOTHING
 
     async def save_layer(self, task_id: str, folder: Path) -> None:
-        """See TaskHost."""
         await self._anonymous.save_layer(task_id, folder)
 
     async def reset(self, task: objects.Task, keeps_layer: bool) -> None:
-        """See TaskHost."""
         await self._remove_container(task, keeps_layer)
         if not keeps_layer:
             await self._runtime.layers.release(layer_of(task))
         self._folders.remove(task.meta.id)
 
     async def _remove_container(self, task: objects.Task, keeps_layer: bool) -> None:
-        """Never releases a kept layer: the task may come from an outdated view, and have passed it on."""
+        """Removes the task's containers.
+
+        Never releases a kept layer: the task may come from an outdated view, and have passed it on.
+        """
         if keeps_layer:
             await self._runtime.layers.keep(layer_of(task))
         await self._runtime.delete(task.meta.id)
@@ -448,7 +442,6 @@ class ContainerHost:
         await self._network.delete_task_network(task.meta.id)
 
     async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
-        """See TaskHost."""
         await self._remove_container(task, keeps_layer)
         await self._volumes.release(task.meta.id)
         await self._anonymous.close(task)

@@ -109,5 +109,5 @@ class Listeners:
         return (self._ports, self._listens) != before
 
     def _answering(self, sockets: TaskSockets) -> set[int]:
-        """On the host's network, the ports that are not declared may be any program's."""
+        """Returns the task's ports that answer. On the host's network, undeclared ports may be any program's."""
         return sockets.answering() if self._task.spec.networks else sockets.listening() & self._declared

@@ -39,7 +39,10 @@ class PortWait:
 
 
 def port_wait(spec: ServiceSpec, ports: Ports, answering: Set[int], listening: Set[int], is_alone: bool) -> PortWait:
-    """`listening` also has the ports on loopback addresses. `is_alone`: no other task of the service is ready."""
+    """Decides how long readiness waits for the task's ports.
+
+    `listening` also has the ports on loopback addresses. `is_alone` means that no other task of the service is ready.
+    """
     declared = declared_tcp_ports(spec)
     if not declared and ports.listens and not answering:
         return PortWait(UNDECLARED_PORT_S_MAX, "running; it does not listen yet")

@@ -48,7 +48,10 @@ def is_leaving(volume: Volume) -> bool:
 
 
 class AnonymousVolumes:
-    """`image_volumes` returns the paths that the image with a digest declares, or raises RuntimeFailure."""
+    """Manages the anonymous volumes of this host's tasks.
+
+    `image_volumes` returns the paths that the image with a digest declares, or raises RuntimeFailure.
+    """
 
     def __init__(
         self, host: VolumeHost, volumes: LocalVolumes, image_volumes: Callable[[str], Awaitable[Sequence[str]]]
@@ -101,7 +104,7 @@ class AnonymousVolumes:
         return has_any
 
     async def save_layer(self, task_id: str, folder: Path) -> None:
-        """May be repeated. Raises StorageFailure, OSError."""
+        """Saves a task's writable layer as an anonymous volume. Is idempotent. Raises StorageFailure or OSError."""
         volume = LocalVolume(anonymous_id(task_id, LAYER_TARGET), "", "", task_id)
         self._unfilled.add(volume.id)
         await self._volumes.create_from(volume, folder)

@@ -76,7 +76,7 @@ class Renewer:
         self._channels: dict[tuple[str, str, int, int], tuple[grpc.Channel, float]] = {}  # with the last use
 
     def follow(self, claims: Mapping[str, Claim]) -> None:
-        """See LeasePlan."""
+        """Passes the host's current claims to the lease plan."""
         with self._holds.lock:
             self._plan.follow(claims)
         self._followed.set()
@@ -85,7 +85,6 @@ class Renewer:
         self._thread.wake()
 
     def why_ended(self, volume_id: str) -> str:
-        """See LeasePlan."""
         with self._holds.lock:
             return self._plan.why_ended(volume_id, clock.boot_s())
 

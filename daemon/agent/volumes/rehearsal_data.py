@@ -25,7 +25,7 @@ RECORD = ".rehearsal"  # in the first pool: the id of the history, then those of
 
 
 class RehearsalData:
-    """`pools` are the folders of the host's pools."""
+    """Tracks the data of a rehearsal on this host. `pools` are the folders of the host's pools."""
 
     def __init__(self, view: HostView, pools: Sequence[Path]) -> None:
         self._view, self._pools = view, pools

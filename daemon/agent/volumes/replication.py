@@ -52,7 +52,10 @@ class _Sender:
     out_of_space: bool = False  # the copy had no room for the changes beside its last point
 
     def pause_s(self, now_s: float) -> float:
-        """A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy."""
+        """Returns the delay before the next transfer.
+
+        A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy.
+        """
         pause_s = min(BACK_OFF_S * self.failures, BACK_OFF_S_MAX)
         if self.refusals <= FAILURES_UNREPORTED_MAX or self.sending_since_s is None:
             return pause_s

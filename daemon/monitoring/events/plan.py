@@ -243,7 +243,10 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
 
 
 def _is_reconfigured(before: objects.ServiceSpec, after: objects.ServiceSpec) -> bool:
-    """Within one version, variables differ only because they were sealed under another key."""
+    """Returns whether the specs differ in more than their variables.
+
+    Within one version, variables differ only because they were sealed under another key.
+    """
     return before != after and without_variables(before) != without_variables(after)
 
 

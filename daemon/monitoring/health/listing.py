@@ -54,7 +54,10 @@ class VisibleProblems:
 
 
 def list_problems(store: Store, health: Health, target: str) -> ListProblemsReply:
-    """`store` is the caller's view. Raises Refused if `target` names nothing in it."""
+    """Lists the problems of `target`, or all problems.
+
+    `store` is the caller's view. Raises Refused if `target` names nothing in it.
+    """
     kind, ids = _find(store, target) if target else ("", set())
     visible = VisibleProblems(store, health)
     if kind == "app" and (app := store.get(objects.App, next(iter(ids)))) is not None:

@@ -70,7 +70,10 @@ class Problem:
 
     @property
     def kind(self) -> AlertKind:
-        """A problem that only keeps an alert open may have the name of a user's rule without that rule."""
+        """Returns the problem's alert kind.
+
+        A problem that only keeps an alert open may have the name of a user's rule without that rule.
+        """
         return PROBLEM_KINDS.get(self.name, AlertKind(0)) if self.rule is None else kind_of_rule(self.rule)
 
     @property

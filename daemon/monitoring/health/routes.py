@@ -34,7 +34,10 @@ def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
 
 
 def route_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
-    """A backend that is down has an alert of its own, so only one that wants no task is reported here."""
+    """Yields the problems of the backends of a service's routes.
+
+    A backend that is down has an alert of its own, so only one that wants no task is reported here.
+    """
     for name in other_backends(service):
         backend, whole = context.sibling(service, name), f"{service.app}/{name}"
         if backend is not None and backend.stopped:

@@ -36,7 +36,10 @@ class RowProblems:
         return max((each.state for each in found), default=HEALTH_STATE_HEALTHY)
 
     def worst(self, subject: Any) -> Problem | None:
-        """`subject` must be one that the caller sees. Tasks that are only starting are no problem here."""
+        """Returns the subject's worst visible problem.
+
+        `subject` must be one that the caller sees. Tasks that are only starting are no problem here.
+        """
         return next(filter(self._is_shown, self._health.of(subject.meta.id)), None)
 
     def of_overview(self) -> Iterator[Problem]:
@@ -63,7 +66,10 @@ class RowProblems:
         )
 
     def _is_shown(self, problem: Problem) -> bool:
-        """Whoever sees a host also sees that it is down, but not its other problems."""
+        """Returns whether the caller is shown the problem.
+
+        Whoever sees a host also sees that it is down, but not its other problems.
+        """
         is_visible = kind_of(problem) == Entry.KIND_NODE_DOWN or self._visible.without_causes(problem) is not None
         return is_visible and not problem.starting
 

@@ -81,7 +81,10 @@ def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
 
 
 def _count_restarts(tally: Tally, tasks: Sequence[objects.Task]) -> None:
-    """A slot keeps only a few ended tasks, but `attempt` counts all of its failures in a row."""
+    """Counts the restarts after failures.
+
+    A slot keeps only a few ended tasks, but `attempt` counts all of its failures in a row.
+    """
     failed = [task for task in tasks if is_history(task) and _has_failed(task)]
     counts = Counter(task.slot for task in failed)
     tally.restart_count = sum(

@@ -47,7 +47,10 @@ class Urls:
         return wildcards_with_tls(unfiltered(self._store).table(objects.Service).where(has_routes))
 
     def _of_routes(self, service: objects.Service) -> Iterator[tuple[int, str]]:
-        """If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects."""
+        """Yields the URLs of a service's routes.
+
+        If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects.
+        """
         routes = service.spec.http.routes
         secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
         for route in (each for each in routes if not each.path_pattern):

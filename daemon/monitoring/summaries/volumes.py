@@ -14,7 +14,7 @@ from spec.volumes.trash import listed_snapshots
 
 
 def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[str], str]) -> VolumeSummary:
-    """`store` is the caller's view."""
+    """Builds a volume's summary. `store` is the caller's view."""
     able = capabilities(volume.storage) if volume.node_id else Can(0)
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
     return VolumeSummary(

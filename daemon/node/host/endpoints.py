@@ -9,8 +9,11 @@ from proto.objects_pb2 import Endpoint
 
 
 class Endpoints:
-    """Other hosts avoid the tasks of an unreachable host, and that host uses only its own. A service that would be
-    left without a task keeps them all: a call that may fail is better than one that must."""
+    """Selects the endpoints that this host sends traffic to.
+
+    Other hosts avoid the tasks of an unreachable host, and that host uses only its own. A service that would be left
+    without a task keeps them all: a call that may fail is better than one that must.
+    """
 
     def __init__(self) -> None:
         self.told: dict[str, HostItem] = {}  # by key, as the leader sent them

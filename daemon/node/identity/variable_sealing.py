@@ -108,7 +108,7 @@ def is_sealed(message: Message) -> bool:
 
 
 def mark_unreadable(message: Message) -> None:
-    """Replaces in place what is still sealed with a text for people."""
+    """Replaces the values that are still sealed with a placeholder, in place."""
     for holder in holders_in(message):
         if holder.sealed_environment:
             holder.environment.update(dict.fromkeys(holder.environment, UNREADABLE))

@@ -19,7 +19,7 @@ from spec.formatting import names_text
 
 
 def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, str]:
-    """Ends one run, or all that go on. They are not tried again, and count as failed unless they have a schedule."""
+    """Ends one run, or all active ones. They are not tried again, and count as failed unless they have a schedule."""
     draft.require_feature_level(ORDER_LEVEL)
     name, after = f"{service.app}/{service.meta.name}", draft.edit(service)
     tasks = [*filter(alive, draft.tasks_of(service.meta.id))]

@@ -29,7 +29,10 @@ from spec.http.service import INGRESS_PORTS
 
 @dataclass
 class Order:
-    """`app` is the draft's own. `named` are the services that the deploy has, and `dropped` those that it removes."""
+    """Orders the steps of a deploy.
+
+    `app` is the draft's own. `named` are the services that the deploy has, and `dropped` those that it removes.
+    """
 
     draft: Draft
     app: App
@@ -176,7 +179,10 @@ class Order:
         return any(_repository(each.spec) == _repository(migration.spec) for each in earlier)
 
     def _wait_for_predecessors(self, service: Service) -> None:
-        """Never lets a renamed service run beside itself on the same data, nor a renamed job. That stays paused."""
+        """Makes a service wait for the services that it replaces.
+
+        A renamed service must never run beside itself on the same data. Nor may a renamed job, which stays paused.
+        """
         name, known = service.meta.name, service.transition.predecessors
         before = self._before.get(name, Service())
         gained = _held_alone(service.spec) - _held_alone(before.spec)

@@ -120,7 +120,7 @@ class Judge:
             return DONE
         if is_cancelled(service):
             return _failed(CANCELLED)
-        if service.stopped:  # it neither holds up a later release, nor mends one that has failed
+        if service.stopped:  # it neither holds up a later release, nor repairs one that has failed
             return GOING if self.release.state == Release.STATE_FAILED else DONE
         tasks_of = partial(self.store.table(objects.Task).by, "service")
         rollout = service.rollout if service.rollout.generation == service.generation else Rollout()
@@ -162,7 +162,10 @@ class Judge:
         return GOING if rollout_unfinished(service) or missing or slots != {task.slot for task in tasks} else DONE
 
     def can_take_over(self, service: objects.Service) -> bool:
-        """A new service must have worked. An updated one counts from its first new task, since the old ones go then."""
+        """Returns whether the service can take over from the previous release.
+
+        A new service must have worked. An updated one counts from its first new task, since the old ones go then.
+        """
         if self.service(service) == DONE:
             return not service.stopped
         if (
@@ -202,7 +205,10 @@ class Judge:
         return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in met)])
 
     def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:
-        """A task that runs to its end may take as long as it needs, once it runs."""
+        """Returns whether the task has made no progress for too long.
+
+        A task that runs to its end may take as long as it needs, once it runs.
+        """
         at_work = task.status.state == objects.TASK_STATE_RUNNING and is_job(service.spec)
         limit_ms = PROGRESS_MS_MAX + service.spec.container.healthcheck.start_period_ms
         idle_ms = self.now_unix_ms - max(task.meta.updated_unix_ms, since_unix_ms)

@@ -90,7 +90,10 @@ def _is_needed_by_run(draft: Draft, service: Service) -> bool:
 
 
 def _is_due(draft: Draft, service: Service, release: Release) -> bool:
-    """A migration that failed before a rollback stays until the next deploy, for its log."""
+    """Returns whether a retiring service can be removed now.
+
+    A migration that failed before a rollback stays until the next deploy, for its log.
+    """
     if service.skipped and release.back_to:
         return all(map(succeeded, sorted(draft.tasks_of(service.meta.id), key=age_key)[-1:]))
     if service.spec.http.routes or service.spec.ports:

@@ -92,7 +92,10 @@ def members_with_possible_data() -> list[str]:
 
 
 def set_aside_incomplete_data() -> None:
-    """A copy that was interrupted never starts, and an interrupted restore might end before its target."""
+    """Moves incomplete data aside.
+
+    A copy that was interrupted never starts, and an interrupted restore might end before its target.
+    """
     if any(DATA.glob("*")) and (RESTORING.exists() or not (DATA / "global/pg_control").exists()):
         aside = DATA.with_name("incomplete")
         say(f"The data are incomplete. They are moved to {aside}, and fetched again.")
@@ -141,13 +144,16 @@ def restore(label: str) -> None:
 
 
 def create_app(*_connection: str) -> None:
-    """Also runs after a restore, whose data may have the password of another cluster."""
+    """Sets up the app's user and database.
+
+    Also runs after a restore, whose data may have the password of another cluster.
+    """
     subprocess.run(["psql", "--quiet", "--set=ON_ERROR_STOP=1", "postgres"], input=CREATE_APP, text=True, check=True)
     mark_restoring(False)
 
 
 def hand_over() -> None:
-    """Patroni refuses unless a synchronous standby can take over."""
+    """Hands the primary role to another member. Patroni refuses unless a synchronous standby can take over."""
     login = f"{os.environ['PATRONI_RESTAPI_USERNAME']}:{os.environ['PATRONI_RESTAPI_PASSWORD']}"
     headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
     name = os.environ["PATRONI_NAME"]
@@ -212,8 +218,11 @@ def archive_lag_s() -> float:
 
 
 def clear_abandoned_start(seen_before: str) -> str:
-    """A member that is stopped while it makes the database leaves its claim in etcd, and all would wait for ever.
-    Returns the claim's revision if no member works on it, and removes it if that was so before."""
+    """Clears the claim of an abandoned initialisation.
+
+    A member that is stopped while it makes the database leaves its claim in etcd, and all would wait for ever. Returns
+    the claim's revision if no member works on it, and removes it if that was so before.
+    """
     key, claim = etcd_key("initialize"), etcd_entry("initialize")
     if not claim or claim.get("value") or {each["state"] for each in members()} != {"stopped"}:
         return ""

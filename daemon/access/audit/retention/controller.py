@@ -1,4 +1,4 @@
-"""The leader deletes records that are too old or too many."""
+"""Deletes audit records that are too old or too many. Runs on the leader."""
 
 from __future__ import annotations
 

@@ -20,11 +20,13 @@ class TaskLocations:
         self._hosts = hosts
         self._outdated = outdated
         self._services: dict[str, ServiceTasks] = {}
-        self._uncounted: dict[str, list[tuple[int, int]]] = {}  # slot and host, of services nobody asked for as yet
+        self._uncounted: dict[
+            str, list[tuple[int, int]]
+        ] = {}  # slot and host, of services that nobody has asked for yet
         self._ids: dict[Name, str] = {}
         self._asked_for: set[Name] = set()  # by the rules of others
         self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], ReverseAntiAffinity]] = {}
-        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
+        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were checked for guards
 
     def add(self, host: int, task: objects.Task) -> None:
         """Counts a wanted task on that row."""

@@ -56,7 +56,10 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
 
 
 def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
-    """A migration counts as such a task too: it leaves by itself, and needs its database until then."""
+    """Returns whether the task can leave the host.
+
+    A migration counts too: it leaves by itself, and needs its database until then.
+    """
     return is_migrating(draft, task) or not (
         waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node)
     )

@@ -143,7 +143,10 @@ def _asks(service: objects.Service) -> bool:
 
 
 def _may_keep(draft: Draft, holder: objects.Node, routed: bool, service_ids: list[str]) -> bool:
-    """An unreachable host keeps an address while no other has a ready task for it."""
+    """Returns whether the holder may keep its floating address.
+
+    An unreachable host keeps an address while no other has a ready task for it.
+    """
     return _is_up(holder, routed) and (
         not is_unreachable(holder) or _ready_tasks(draft, service_ids).keys() == {holder.meta.id}
     )

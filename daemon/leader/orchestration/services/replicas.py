@@ -227,7 +227,10 @@ def plan_service(
 
 
 def _may_remove(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
-    """A rollback does not cut a migration short, and a primary hands its role over first."""
+    """Returns whether the task may be removed now.
+
+    A rollback does not cut a migration short, and a primary hands its role over first.
+    """
     migrates = service.skipped and (task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task))
     return not migrates and not hand_over_first(draft, task)
 

@@ -12,7 +12,10 @@ from proto.rules.addresses import host_port_text
 def to_export(
     walk: HopRecorder, where: str, target: Target, exported: Exported, here: PathObservation, far: PathObservation | str
 ) -> None:
-    """`far` is what the source's host has seen of the gateways."""
+    """Adds the hops to another region's export to the trace.
+
+    `far` is what the source's host has seen of the gateways.
+    """
     region, ports = exported.peer.name, [each.number for each in exported.export.ports]
     if target.protocol != "tcp" or target.port not in (0, *ports):
         listed = ", ".join(map(str, ports))

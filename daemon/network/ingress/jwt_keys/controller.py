@@ -1,4 +1,7 @@
-"""The leader fetches and stores the keys of routes with `auth.jwt.url`, so no request waits for a key server."""
+"""Fetches and stores the keys of routes with `auth.jwt.url`, so that no request waits for a key server.
+
+Runs on the leader.
+"""
 
 from __future__ import annotations
 

@@ -94,7 +94,10 @@ def _plan_first_drill(draft: Draft, volume: Volume) -> None:
 
 
 def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
-    """A drill gets nothing that its service lacks, so only the tenant's limits apply. Raises Refused."""
+    """Checks that a drill is allowed.
+
+    A drill gets nothing that its service lacks, so only the tenant's limits apply. Raises Refused.
+    """
     cause = Cause("drill-backup", tenant_of(volume), volume.app)
     admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
 

@@ -26,7 +26,7 @@ IDLE_PAGE_S = 15.0  # an empty page tells a follower that the connection is aliv
 
 
 class ControlAudit:
-    """Any voter that is up to date lists records; the other methods run on the leader."""
+    """Implements the audit methods. Any voter that is up to date lists records; the other methods run on the leader."""
 
     def __init__(self, index: AuditIndex) -> None:
         self._index = index
