@@ -16,7 +16,7 @@ from proto.releases_pb2 import Loss
 from spec.commits import commit_loss
 from spec.formatting import names_text
 
-_WORDS = {
+_KIND_NAMES = {
     Loss.KIND_DATA: "data",
     Loss.KIND_DOMAIN: "a domain",
     Loss.KIND_VARIABLE: "a variable's value",
@@ -71,5 +71,5 @@ def confirm_losses(
 
 
 def _kinds_text(losses: Sequence[Loss]) -> str:
-    kinds = list(dict.fromkeys(_WORDS.get(loss.kind, "something") for loss in losses))
+    kinds = list(dict.fromkeys(_KIND_NAMES.get(loss.kind, "something") for loss in losses))
     return names_text(kinds, "things", len(kinds))

@@ -72,10 +72,10 @@ def pull_for(
                 output.warn(str(failure))
         else:
             if not reply.present:
-                print(pulled_words(reply), file=stream)
+                print(describe_pull(reply), file=stream)
 
 
-def pulled_words(reply: control_pb2.PullImageReply) -> str:
+def describe_pull(reply: control_pb2.PullImageReply) -> str:
     if reply.present:
         return f"{reply.name} is up to date ({reply.manifest_digest})"
     size_bytes = sum(layer.size_bytes for layer in reply.layers)

@@ -127,7 +127,7 @@ def _memory(value: Any, rule: Any, at: KeyPath) -> None:
         rule.memory_bytes = size_bytes
 
 
-def _rule_words(rule: AlertRule) -> str:
+def _format_rule(rule: AlertRule) -> str:
     if rule.log_pattern:
         within = formatting.duration_text(rule.within_ms or WITHIN_MS_DEFAULT)
         what = f"log {rule.log_pattern!r}, {rule.count or 1} within {within}"
@@ -202,7 +202,7 @@ ALERTS = Field(
             Field(
                 "rules",
                 "rules",
-                Parts(_RULE, count_max=RULES_MAX, shown=_rule_words, what="rules"),
+                Parts(_RULE, count_max=RULES_MAX, shown=_format_rule, what="rules"),
                 "Thresholds and log patterns",
             ),
             Field("ignore", "ignored", TextList(), "Default alerts that this service does not get"),

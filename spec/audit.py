@@ -61,7 +61,7 @@ def record_line(record: AuditRecord) -> str:
     parts += [shlex.quote(record.target) if record.target else ""]
     parts += [f"{name}={shlex.quote(value)}" for name, value in sorted(record.details.items())]
     if record.objects:
-        shown = [_object_words(subject) for subject in record.objects[:OBJECTS_SHOWN_MAX]]
+        shown = [_format_object(subject) for subject in record.objects[:OBJECTS_SHOWN_MAX]]
         more = len(record.objects) - len(shown) + record.objects_omitted
         parts.append(f"[{', '.join(shown)}{f', {more} more' if more else ''}]")
     parts += [f"({record.count} times)" if record.count > 1 else "", f"({record.reason})" if record.reason else ""]
@@ -70,5 +70,5 @@ def record_line(record: AuditRecord) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in line)
 
 
-def _object_words(subject: AuditObject) -> str:
+def _format_object(subject: AuditObject) -> str:
     return " ".join(filter(None, (subject.kind, shlex.quote(subject.name or subject.id), subject.change)))

@@ -347,7 +347,7 @@ def _annotation_kinds() -> Pairs:
     return Pairs(rule=annotation_problem, count_max=ENTRIES_MAX)
 
 
-def _swap_words(value: int) -> str:
+def _format_swap(value: int) -> str:
     return "unlimited" if value < 0 else formatting.bytes_text(value)
 
 
@@ -540,7 +540,7 @@ KERNEL = (
     Field(
         "memswap_limit",
         "container.shares.swap_bytes",
-        Own(lambda value, container, at: None, _check_swap, words=_swap_words, schema=Size.schema),
+        Own(lambda value, container, at: None, _check_swap, words=_format_swap, schema=Size.schema),
         "As in Docker, but tasks with a memory limit do not swap by default",
         label="swap",
     ),

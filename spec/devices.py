@@ -12,9 +12,9 @@ from proto import objects_pb2 as objects
 from proto.rules.device_rules import (
     DEVICES_MAX,
     REQUESTS_MAX,
+    format_device_request,
     is_kind,
     parse_property,
-    request_words,
     requests_problem,
     split_name,
 )
@@ -163,7 +163,7 @@ def _check(value: Any, at: KeyPath) -> None:
 
 class Requests(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, request_words) or [f"{label}s changed"]
+        return set_changes(label, old, new, format_device_request) or [f"{label}s changed"]
 
 
 _COUNT: Schema = {"type": ["integer", "string"], "description": "a number, or all"}

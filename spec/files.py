@@ -11,7 +11,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from spec.kinds import Flag, entries, pairs, text_of
 from spec.problems import KeyPath, Path
-from spec.volumes.mounts import FILE_KINDS, FILE_WORDS
+from spec.volumes.mounts import FILE_KIND_NAMES, FILE_KINDS
 
 FILE_BYTES_MAX = 500 << 10  # per secret or config
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
@@ -51,7 +51,7 @@ def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: KeyPath, va
     for path, mount in top.findings.files:
         definition = defined.get((mount.kind, mount.name))
         if definition is None:
-            word = FILE_WORDS[mount.kind]
+            word = FILE_KIND_NAMES[mount.kind]
             message = f"names the {word} {mount.name!r}, which the file does not define under {word}s"
             KeyPath(top.findings, path).refuse(message)
             continue

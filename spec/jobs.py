@@ -47,10 +47,10 @@ def _stateful(value: Any, spec: Any, at: KeyPath) -> None:
 
 class _Stateful(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return [f"{_stateful_words(old)} -> {_stateful_words(new)}"]
+        return [f"{_format_stateful(old)} -> {_format_stateful(new)}"]
 
 
-def _stateful_words(stateful: objects.Stateful | None) -> str:
+def _format_stateful(stateful: objects.Stateful | None) -> str:
     if stateful is None:
         return "not stateful"
     if stateful.unordered:
@@ -100,10 +100,10 @@ class _Schedule(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return [f"{label} {_schedule_words(old)} -> {_schedule_words(new)}"]
+        return [f"{label} {_format_schedule(old)} -> {_format_schedule(new)}"]
 
 
-def _schedule_words(schedule: Any) -> str:
+def _format_schedule(schedule: Any) -> str:
     if schedule is None:
         return "none"
     missed = "run missed" if schedule.run_missed else "skip missed"

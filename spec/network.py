@@ -52,7 +52,7 @@ def clash(one: objects.PortSpec, other: objects.PortSpec) -> bool:
     return one.host_ip == other.host_ip or not one.host_ip or not other.host_ip
 
 
-def port_words(port: objects.PortSpec) -> str:
+def format_port(port: objects.PortSpec) -> str:
     """Formats a port, such as "8080 to 80/tcp"."""
     where = f" at {port.host_ip}" if port.host_ip else ""
     where += " of the task's host" if port.mode == objects.PortSpec.MODE_HOST else ""
@@ -199,7 +199,7 @@ def _check_published(whole: Any, at: KeyPath) -> None:
 
 class Ports(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, port_words) or [f"{label}s changed"]
+        return set_changes(label, old, new, format_port) or [f"{label}s changed"]
 
 
 _ONE_INTERFACE = "a task has one interface, eth0, for all its networks"

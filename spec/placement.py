@@ -207,7 +207,7 @@ def _check_group(whole: Any, at: KeyPath) -> None:
         at.refuse(f"has {count} tasks; the limit is {GROUP_TASKS_MAX}")
 
 
-def _spread_words(value: Any) -> str:
+def _format_spread(value: Any) -> str:
     return " then ".join(value)
 
 
@@ -248,7 +248,7 @@ PLACEMENT = (
     Field(
         "deploy.placement.preferences",
         "placement.spread_over",
-        Own(_preferences, _check_spread, _spread_words, {"type": "array"}),
+        Own(_preferences, _check_spread, _format_spread, {"type": "array"}),
         "[Spread tasks](scheduling.md) over the values of a label",
         label="spread over",
         rule=_check_per_host,

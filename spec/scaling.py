@@ -111,10 +111,10 @@ class _Autoscale(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return [f"{label} {_scale_words(old)} -> {_scale_words(new)}"]
+        return [f"{label} {_format_autoscale(old)} -> {_format_autoscale(new)}"]
 
 
-def _scale_words(scale: Any) -> str:
+def _format_autoscale(scale: Any) -> str:
     if scale is None:
         return "by hand"
     parts = [
@@ -195,7 +195,7 @@ def _check_budget(value: Any, at: KeyPath) -> None:
         at.refuse("is more than 100%")
 
 
-def budget_words(budget: Any) -> str:
+def format_budget(budget: Any) -> str:
     """Formats a disruption budget, such as "max_unavailable 25%"."""
     for key, (count, share) in _BOUNDS.items():
         if budget.WhichOneof("bound") == count:
@@ -226,7 +226,7 @@ SCALING = (
         Own(
             _budget,
             _check_budget,
-            budget_words,
+            format_budget,
             {
                 "type": "object",
                 "properties": {key: {"type": ["integer", "string"]} for key in _BOUNDS},

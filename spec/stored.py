@@ -107,5 +107,5 @@ STORED = (
     ),
     Stored("cluster", "clusters", "status"),
 )
-WORDS = {kind.word: kind for kind in STORED}
+STORED_BY_NAME = {kind.word: kind for kind in STORED}
 WORD_OF = {kind.plural: kind.word for kind in STORED}

@@ -16,7 +16,7 @@ from spec.app import app_name_problem
 from spec.forms import CA_PEM, Form, Sealed, SealedLines
 from spec.kinds import Choice, Duration, Text, TextList, read_by
 from spec.problems import KeyPath
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 from spec.table import Field
 from spec.webhook_bodies import headers_in, template_problem
 
@@ -179,7 +179,7 @@ def _url_warning(url: str) -> str:
 
 def _event_problem(text: str) -> str:
     kind, _, action = text.partition(".")
-    if kind == ALERT or (kind in (ALL, WARNING, AUDIT) and not action) or kind in WORDS:
+    if kind == ALERT or (kind in (ALL, WARNING, AUDIT) and not action) or kind in STORED_BY_NAME:
         return ""
     return f"{text!r} is not {ALL}, {WARNING}, {ALERT}, {AUDIT}, or a kind like node or task.failed"
 

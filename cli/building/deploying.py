@@ -218,5 +218,5 @@ def _pulled(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: st
     except CommandFailed:
         print(f"No registry gives {image}: {'using its sources' if refresh else 'building it'}", file=stream)
         return False
-    print(pulling.pulled_words(reply), file=stream)
+    print(pulling.describe_pull(reply), file=stream)
     return True

@@ -24,7 +24,7 @@ _KINDS = {
     "address": Permission.KIND_ADDRESS,
     "export": Permission.KIND_EXPORT,
 }
-_WORDS = {kind: word for word, kind in _KINDS.items()}
+_KIND_NAMES = {kind: word for word, kind in _KINDS.items()}
 _WITH_VALUE = ("mount", "device", "capability", "log-receiver", "address")
 
 
@@ -84,7 +84,7 @@ def _allow(options: argparse.Namespace, permission: Permission) -> int:
     request = control_pb2.AllowRequest(
         permission=permission, node=options.node, admins_only=getattr(options, "admins_only", False)
     )
-    reply = connect(options).ask(f"allow {_WORDS[permission.kind]}", repeatable=True).Allow(request)
+    reply = connect(options).ask(f"allow {_KIND_NAMES[permission.kind]}", repeatable=True).Allow(request)
     for warning in reply.warnings:
         output.warn(warning)
     return output.print_result(
@@ -100,7 +100,7 @@ def _permission(word: str, value: str, target: str) -> Permission:
 
 
 def _sentence(permission: Permission, node: str) -> str:
-    what = " ".join(filter(None, [_WORDS.get(permission.kind, "?"), permission.value]))
+    what = " ".join(filter(None, [_KIND_NAMES.get(permission.kind, "?"), permission.value]))
     access = ", read-only," if permission.read_only else ""
     return f"{what}{access} for {_target(permission)} on {node or 'every host'}"
 
@@ -114,7 +114,7 @@ def _target(permission: Permission) -> str:
 
 def _row(view: PermissionView) -> list[str]:
     permission = view.permission
-    word = _WORDS.get(permission.kind, "?")
+    word = _KIND_NAMES.get(permission.kind, "?")
     value = f"{permission.value} (read-only)" if permission.read_only else permission.value
     if permission.limit:
         value = "only those that are named"

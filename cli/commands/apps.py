@@ -191,7 +191,7 @@ def print_tasks(
         row = [
             f"{task.app}/{task.meta.name}",
             names.get(task.node_id, task.node_id) or "-",
-            state_words(task),
+            format_state(task),
             _ready_word(task),
             words.age(task.status.started_unix_ms or task.meta.created_unix_ms, now),
             task.status.message or task.desired_message,
@@ -205,7 +205,7 @@ def print_tasks(
 
 def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> None:
     services = [list(service_tasks) for _, service_tasks in groupby(tasks, key=lambda task: _order(task)[:3])]
-    states = counted(map(state_words, tasks)) or "none"
+    states = counted(map(format_state, tasks)) or "none"
     print(f"{words.plural(len(tasks), 'task')} of {words.plural(len(services), 'service')}: {states}")
     rows = []
     for service_tasks in services:
@@ -215,7 +215,7 @@ def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> Non
             row = [
                 f"{first.app}/{first.service}",
                 str(len(service_tasks)),
-                counted(map(state_words, unready)),
+                counted(map(format_state, unready)),
                 first.status.message,
             ]
             rows.append([first.meta.tenant, *row] if tenants else row)
@@ -241,7 +241,7 @@ def _ready_word(task: objects_pb2.Task) -> str:
     return "done" if succeeded and kept else "no"
 
 
-def state_words(task: objects_pb2.Task) -> str:
+def format_state(task: objects_pb2.Task) -> str:
     """Formats a task's state, such as "running (unhealthy)", "exited (3)" or "failed (out of memory)"."""
     status = task.status
     state = words.enum(objects_pb2.TaskState.DESCRIPTOR, status.state) or "new"

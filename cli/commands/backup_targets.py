@@ -21,7 +21,7 @@ from proto.objects_pb2 import Meta
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.tenants_api_pb2 import ListTenantsRequest
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, location_of, retention_words
+from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, format_retention, location_of
 
 CREATE_SECONDS_MAX = 900.0
 TRANSFER_SECONDS_MAX = 7 * 86_400.0
@@ -134,7 +134,7 @@ def ls(options: argparse.Namespace) -> int:
             target.meta.name,
             target.location,
             ", ".join(target.tenants) or "-",
-            f"{policy.cron} ({retention_words(policy.keep)})" if policy.cron else "-",
+            f"{policy.cron} ({format_retention(policy.keep)})" if policy.cron else "-",
             f"{words.age(status.good.snapshot.unix_ms, now)} ago" if status.HasField("good") else "-",
             f"{words.age(target.verification.unix_ms, now)} ago" if target.verification.unix_ms else "-",
             status.failure or target.retention_problem or "".join(target.verification.failures[:1]),

@@ -17,8 +17,8 @@ from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 
 _SECRET, _CONFIG = objects_pb2.FILE_KIND_SECRET, objects_pb2.FILE_KIND_CONFIG
-_WORDS = {_SECRET: "secret", _CONFIG: "config"}
-_KINDS = {word: kind for kind, word in _WORDS.items()}
+_KIND_NAMES = {_SECRET: "secret", _CONFIG: "config"}
+_KINDS = {word: kind for kind, word in _KIND_NAMES.items()}
 
 
 def rotate_secret(options: argparse.Namespace) -> int:
@@ -55,7 +55,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
 
 def create(options: argparse.Namespace) -> int:
     kind = _KINDS[options.command_words[0]]
-    operation = f"create the {_WORDS[kind]} {options.name}"
+    operation = f"create the {_KIND_NAMES[kind]} {options.name}"
     labels = {}
     for text in options.label:
         name, equals, value = text.partition("=")
@@ -114,7 +114,7 @@ def inspect(options: argparse.Namespace) -> int:
         output.print_items(views)
         return EXIT_OK
     file = views[0].file
-    print(f"{_WORDS[kind].capitalize()}: {_full_name(file)}")
+    print(f"{_KIND_NAMES[kind].capitalize()}: {_full_name(file)}")
     if file.app:
         print(f"App:    {file.app}, whose file defines it")
     for name, value in sorted(file.meta.labels.items()):
@@ -141,7 +141,9 @@ def inspect(options: argparse.Namespace) -> int:
 def _list(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType, name: str) -> list[control_pb2.FileView]:
     request = control_pb2.ListFilesRequest(kind=kind, name=name)
     reply = (
-        connect(options).read(f"show the {_WORDS[kind]} {name}" if name else f"list {_WORDS[kind]}s").ListFiles(request)
+        connect(options)
+        .read(f"show the {_KIND_NAMES[kind]} {name}" if name else f"list {_KIND_NAMES[kind]}s")
+        .ListFiles(request)
     )
     return list(reply.files)
 
@@ -152,7 +154,7 @@ def remove(options: argparse.Namespace) -> int:
     removed = []
     for name in options.names:
         request = control_pb2.RemoveFileRequest(kind=kind, name=name)
-        reply = cluster.ask(f"remove the {_WORDS[kind]} {name}").RemoveFile(request)
+        reply = cluster.ask(f"remove the {_KIND_NAMES[kind]} {name}").RemoveFile(request)
         removed.append(reply.file)
         if options.output != "json":
             print(f"{name} removed")

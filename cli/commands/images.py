@@ -30,7 +30,7 @@ def pull(options: argparse.Namespace) -> int:
     for image in options.images:
         replies.append(pulling.pull(cluster, image, True, sys.stderr if as_json else sys.stdout))
         if not as_json:
-            print(pulling.pulled_words(replies[-1]))
+            print(pulling.describe_pull(replies[-1]))
     if as_json:
         output.print_items(replies)
     return EXIT_OK

@@ -12,11 +12,11 @@ from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.targets import resolve
 from proto import control_pb2
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 
 CLUSTER = "cluster"
-KINDS = tuple(kind for kind in WORDS if kind != CLUSTER)
-_KIND_OF = {row.noun: row.word for row in WORDS.values()}
+KINDS = tuple(kind for kind in STORED_BY_NAME if kind != CLUSTER)
+_KIND_OF = {row.noun: row.word for row in STORED_BY_NAME.values()}
 
 
 def inspect(options: argparse.Namespace) -> int:
@@ -30,7 +30,7 @@ def inspect(options: argparse.Namespace) -> int:
     if kind in KINDS and names:
         return print_found([fetch(cluster, kind, name) for name in names], options.output)
     if kind in KINDS:
-        raise CommandFailed(f"inspect {kind}", f"name one; `{WORDS[kind].ls}` lists them", EXIT_USAGE)
+        raise CommandFailed(f"inspect {kind}", f"name one; `{STORED_BY_NAME[kind].ls}` lists them", EXIT_USAGE)
     return print_found([_whatever(cluster, name) for name in (kind, *names)], options.output)
 
 

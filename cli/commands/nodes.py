@@ -54,9 +54,9 @@ def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
 
 def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
     """Prints the number of hosts in each state, then a table of the voters and the hosts that need attention."""
-    states = counted(state_words(view.node).replace(", ", " and ") for view in nodes)
+    states = counted(format_state(view.node).replace(", ", " and ") for view in nodes)
     print(f"{words.plural(len(nodes), 'host')}: {states}\n")
-    notable = [view for view in nodes if view.node.voter or state_words(view.node) != "ready" or _message(view.node)]
+    notable = [view for view in nodes if view.node.voter or format_state(view.node) != "ready" or _message(view.node)]
     notable.sort(key=lambda view: not view.node.voter)
     print_nodes(notable[:SUMMARY_ROWS_MAX], wide=False)
     more = f"{len(notable) - SUMMARY_ROWS_MAX} more hosts need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
@@ -74,8 +74,8 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
         description = view.node.description
         row = [
             node.meta.name,
-            state_words(node),
-            role_words(view),
+            format_state(node),
+            format_role(view),
             str(view.task_count),
             f"{node.address} ({public_place(node)})" if node.public_address not in ("", node.address) else node.address,
             f"{words.cores(view.cpu_reserved_millis)}/{words.cores(description.cpu_millis)}",
@@ -108,7 +108,7 @@ def _troubles(node: objects_pb2.Node) -> str:
     )
 
 
-def state_words(node: objects_pb2.Node) -> str:
+def format_state(node: objects_pb2.Node) -> str:
     """Formats a node's state, such as "ready", "down", "ready, cordoned" or "new, draining"."""
     state = words.enum(objects_pb2.NodeState.DESCRIPTOR, node.state) or "new"
     if node.availability in (objects_pb2.AVAILABILITY_CORDONED, objects_pb2.AVAILABILITY_DRAINING):
@@ -116,7 +116,7 @@ def state_words(node: objects_pb2.Node) -> str:
     return state
 
 
-def role_words(view: control_pb2.NodeView) -> str:
+def format_role(view: control_pb2.NodeView) -> str:
     if view.leader:
         return "leader"
     if view.node.voter:
@@ -142,7 +142,7 @@ def show(options: argparse.Namespace) -> int:
     rows = [
         ("Host", node.meta.name),
         ("Id", node.meta.id),
-        ("State", f"{state_words(node)}, for {words.age(node.state_since_unix_ms, now)}"),
+        ("State", f"{format_state(node)}, for {words.age(node.state_since_unix_ms, now)}"),
         ("Message", node.state_message),
         *(
             (
@@ -153,7 +153,7 @@ def show(options: argparse.Namespace) -> int:
         ),
         ("Lacks", "; ".join(description.missing_features)),
         ("Reserved", f"for tenant {', '.join(node.reserved_for)}" if node.reserved_for else ""),
-        ("Role", role_words(view)),
+        ("Role", format_role(view)),
         ("Removal", removal if node.remove_after_ms else ""),
         ("Address", f"{node.address} (API port {node.api_port})"),
         ("Public", public_place(node)),

@@ -17,7 +17,7 @@ from proto import control_pb2
 from spec.forms import Sealed, form_of
 from spec.kinds import Amount, Choice
 from spec.problems import Diagnostics, KeyPath
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 from spec.table import Field
 
 STDIN_BYTES_MAX = 64 << 10
@@ -25,7 +25,7 @@ _ONLY_IN_JSON = ("confined", "audit_revision", "user", "recipients", "sender", "
 
 
 def create(options: argparse.Namespace) -> int:
-    row = WORDS[options.command_words[-2]]
+    row = STORED_BY_NAME[options.command_words[-2]]
     operation = f"create {row.word} {options.name}"
     form = form_of(row.form)
     given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
@@ -52,7 +52,7 @@ def create(options: argparse.Namespace) -> int:
 
 
 def ls(options: argparse.Namespace) -> int:
-    row = WORDS[options.command_words[-2]]
+    row = STORED_BY_NAME[options.command_words[-2]]
     found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda item: str(item.meta.name))
     kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
     shown = [field.name for field in kind.fields if field.name != "meta" and field.type != FieldDescriptor.TYPE_BYTES]
@@ -82,13 +82,13 @@ def _cell(stored: Any, name: str, field: Field | None) -> str:
 
 def inspect(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    row = WORDS[options.command_words[-2]]
+    row = STORED_BY_NAME[options.command_words[-2]]
     return print_found([fetch(cluster, row.word, name) for name in options.names], options.output)
 
 
 def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    row = WORDS[options.command_words[-2]]
+    row = STORED_BY_NAME[options.command_words[-2]]
     for name in options.names:
         request = control_pb2.RemoveObjectRequest(kind=row.word, name=name)
         cluster.ask(f"remove {row.word} {name}").RemoveObject(request)

@@ -160,7 +160,7 @@ def _show(view: control_pb2.PolicyView) -> None:
         print(f"\n{direction.capitalize()}{'' if rules else ': nothing is allowed'}")
         for number, rule in enumerate(rules, start=1):
             peers = "; ".join(_peer(peer) for peer in rule.peers) or "everyone"
-            ports = ", ".join(_port_words(port) for port in rule.ports) or "every port"
+            ports = ", ".join(_format_port(port) for port in rule.ports) or "every port"
             print(f"  {number}. {word} {peers}: {ports}")
     if view.denials:
         now = time.time_ns() // 1_000_000
@@ -194,7 +194,7 @@ def _selector(selector: objects_pb2.PolicySelector) -> str:
     return tenant + name + (f" with {labels}" if labels else "")
 
 
-def _port_words(port: objects_pb2.PolicyPort) -> str:
+def _format_port(port: objects_pb2.PolicyPort) -> str:
     if not port.first:
         return port.protocol
     return f"{port.protocol}/{port.first}" + (f"-{port.last}" if port.last not in (0, port.first) else "")

@@ -15,7 +15,7 @@ from cli.feature_level import require_level
 from cli.ownership import removed
 from cli.printing import output, words
 from cli.printing.plain_text import harmless
-from cli.printing.releases import change_words, commit_words, rollback_notes, running_words, state_words
+from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
 from cli.progress.releases import follow_rollback, list_releases
 from cli.targets import or_app_here, release_number
 from proto.releases_pb2 import CompareReleasesRequest, ListReleasesReply, RollBackAppRequest
@@ -36,10 +36,10 @@ def history(options: argparse.Namespace) -> int:
         (
             str(release.number),
             words.age(release.meta.created_unix_ms, now),
-            state_words(release, listing.app.release),
+            format_state(release, listing.app.release),
             release.actor or "-",
-            commit_words(release) or "-",
-            change_words(release),
+            format_commit(release) or "-",
+            describe_change(release),
         )
         for release in listing.releases
     ]
@@ -61,7 +61,7 @@ def _remarks(listing: ListReleasesReply) -> list[str]:
     if (current := listing.releases[0]).message or not current.actor:
         lines += current.warnings
     if any(list(service.numbers) != [listing.app.release] for service in listing.services):
-        lines += running_words(listing)
+        lines += describe_running(listing)
     return lines
 
 
@@ -113,11 +113,11 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
     for release in listing.releases[:1]:
         by = f" by {release.actor}" * bool(release.actor)
         age = words.age(release.meta.created_unix_ms, now)
-        rows.append(("Release", f"{release.number} ({state_words(release, app.release)}), {age} ago{by}"))
-        rows += [("Commit", f"{commit_words(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
+        rows.append(("Release", f"{release.number} ({format_state(release, app.release)}), {age} ago{by}"))
+        rows += [("Commit", f"{format_commit(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
     if app.expires_unix_ms:
         left_ms = app.expires_unix_ms - now
         when = f"in {words.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
         rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
-    rows += [*(("Services", line) for line in running_words(listing)), *(("URL", url) for url in listing.urls)]
+    rows += [*(("Services", line) for line in describe_running(listing)), *(("URL", url) for url in listing.urls)]
     return [(label, harmless(text)) for label, text in rows]

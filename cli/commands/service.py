@@ -12,7 +12,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
 from cli.printing.jobs import is_job
-from cli.printing.services import port_words, rollout_words, wanted_words
+from cli.printing.services import format_desired_count, format_port, format_rollout
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from cli.progress.stages import ended, reason
@@ -37,9 +37,9 @@ def ls(options: argparse.Namespace) -> int:
 
 def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     service = view.service
-    published = ", ".join(port_words(port) for port in service.spec.ports if port.published)
+    published = ", ".join(format_port(port) for port in service.spec.ports if port.published)
     changed = words.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
-    tasks = "stopped" if service.stopped else f"{view.ready} ready, {wanted_words(service.spec)}"
+    tasks = "stopped" if service.stopped else f"{view.ready} ready, {format_desired_count(service.spec)}"
     tasks += ", paused" * service.schedule_paused + ", to be removed" * service.transition.retiring
     return full_name(view), tasks, service.spec.container.image, published or "-", changed
 
@@ -89,7 +89,7 @@ def history_rows(service: objects_pb2.Service, now_unix_ms: int, *, failing: boo
         actor = revision.actor or "-"
         rows.append((str(revision.generation), age, state, image, actor, revision.reason or "first"))
     rollout = service.rollout
-    state = rollout_words(service) + (", failing" if failing and rollout.state != _Rollout.STATE_FAILED else "")
+    state = format_rollout(service) + (", failing" if failing and rollout.state != _Rollout.STATE_FAILED else "")
     age = words.age(rollout.started_unix_ms or service.meta.created_unix_ms, now_unix_ms)
     change = rollout.reason or ("first" if not rows else "")
     rows.append((str(service.generation), age, state, service.spec.container.image, _actor_of(service) or "-", change))

@@ -9,13 +9,13 @@ from collections.abc import Mapping
 from cli.commands.apps import print_tasks
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
-from cli.printing import containers as container_words
+from cli.printing import containers as container_text
 from cli.printing import jobs as job_lines
 from cli.printing import output, words
-from cli.printing.devices import asked_words
+from cli.printing.devices import format_requested_devices
 from cli.printing.output import print_details
 from cli.printing.scaling import scaling_row
-from cli.printing.services import port_words, rollout_words, wanted_words
+from cli.printing.services import format_desired_count, format_port, format_rollout
 from cli.problems import print_problems, problems_if_known, service_state
 from cli.progress.releases import list_releases
 from cli.targets import deployed_app_here, list_apps, one_service
@@ -45,7 +45,7 @@ def show(options: argparse.Namespace) -> int:
         output.print_json({**output.plain(view), "state": state, **lists})
         return EXIT_OK
     first, *rest = describe(view)
-    print_details([first, ("State", state), ("Release", _release_words(cluster, service)), *rest], 14)
+    print_details([first, ("State", state), ("Release", _format_releases(cluster, service)), *rest], 14)
     if tasks:
         print()
         print_tasks(tasks, reply.nodes, wide=False)
@@ -55,7 +55,7 @@ def show(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _release_words(cluster: Cluster, service: objects_pb2.Service) -> str:
+def _format_releases(cluster: Cluster, service: objects_pb2.Service) -> str:
     """Formats the release numbers that the service runs, or returns "" if the cluster has no releases."""
     try:
         listing = list_releases(cluster, service.app)
@@ -99,37 +99,37 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         ("Id", service.meta.id),
         ("Image", container.image + (f" ({service.image_digest})" if service.image_digest else "")),
         ("Command", " ".join([*container.entrypoint.values, *container.command.values])),
-        ("Tasks", f"{view.ready} ready, {view.running} running, {wanted_words(spec)}"),
+        ("Tasks", f"{view.ready} ready, {view.running} running, {format_desired_count(spec)}"),
         ("Scaling", scaling_row(service, now)),
-        ("Schedule", job_lines.schedule_words(service, view.schedule_held) if spec.HasField("schedule") else ""),
-        *(("Run", job_lines.run_words(run, now)) for run in service.runs),
-        ("Revision", revision_words(service)),
+        ("Schedule", job_lines.format_schedule(service, view.schedule_held) if spec.HasField("schedule") else ""),
+        *(("Run", job_lines.format_run(run, now)) for run in service.runs),
+        ("Revision", format_revision(service)),
         ("VIP", with_ipv6(service.vip, view) or ("none (dnsrr)" if without_vip else "")),
-        ("Balancing", balance_words(spec.balance) if spec.HasField("balance") else ""),
+        ("Balancing", format_balance(spec.balance) if spec.HasField("balance") else ""),
         ("Floating", ", ".join(spec.floating_addresses)),
-        ("Ports", ", ".join(port_words(port) for port in spec.ports)),
-        ("Endpoints", ", ".join(_endpoint_words(endpoint, view) for endpoint in view.endpoints)),
-        ("Networks", container_words.network_words(spec)),
-        ("Mounts", ", ".join(mount_words(mount, view.volume_hosts) for mount in container.mounts)),
-        ("Init tasks", "; ".join(map(container_words.init_words, container.init_tasks))),
-        ("Hooks", container_words.hook_words(container)),
-        ("Logging", container_words.logging_words(container)),
-        ("Shares", container_words.share_words(container.shares)),
-        ("Isolation", container_words.isolation_words(container.isolation)),
-        ("Sharing", container_words.sharing_words(container.sharing)),
+        ("Ports", ", ".join(format_port(port) for port in spec.ports)),
+        ("Endpoints", ", ".join(_format_endpoint(endpoint, view) for endpoint in view.endpoints)),
+        ("Networks", container_text.format_networks(spec)),
+        ("Mounts", ", ".join(format_mount(mount, view.volume_hosts) for mount in container.mounts)),
+        ("Init tasks", "; ".join(map(container_text.format_init_task, container.init_tasks))),
+        ("Hooks", container_text.format_hooks(container)),
+        ("Logging", container_text.format_logging(container)),
+        ("Shares", container_text.format_shares(container.shares)),
+        ("Isolation", container_text.format_isolation(container.isolation)),
+        ("Sharing", container_text.format_sharing(container.sharing)),
         ("Limits", ", ".join(filter(None, limits))),
         ("Reserved", ", ".join(filter(None, reserved))),
-        ("Devices", asked_words(resources)),
+        ("Devices", format_requested_devices(resources)),
         ("Constraints", ", ".join(spec.constraints)),
-        ("Priority", precedence_words(spec.precedence)),
-        ("Budget", budget_words(spec.disruption_budget)),
+        ("Priority", format_precedence(spec.precedence)),
+        ("Budget", format_budget(spec.disruption_budget)),
         ("Labels", ", ".join(f"{key}={value}" for key, value in sorted(service.meta.labels.items()))),
         ("Changed", f"{words.age(service.meta.updated_unix_ms, now)} ago"),
     ]
     return [*rows, *(("Pending", reason) for reason in view.pending_reasons)]
 
 
-def precedence_words(precedence: objects_pb2.Precedence) -> str:
+def format_precedence(precedence: objects_pb2.Precedence) -> str:
     """Formats priority settings, such as "100, stops no others, group ring". Returns "" if none is set."""
     parts = [
         str(precedence.priority) if precedence.priority else "",
@@ -139,7 +139,7 @@ def precedence_words(precedence: objects_pb2.Precedence) -> str:
     return ", ".join(filter(None, parts))
 
 
-def budget_words(budget: objects_pb2.DisruptionBudget) -> str:
+def format_budget(budget: objects_pb2.DisruptionBudget) -> str:
     """Formats a disruption budget as in a Compose file, such as "max_unavailable 25%". Returns "" if unset."""
     bound = budget.WhichOneof("bound")
     if bound is None:
@@ -149,15 +149,15 @@ def budget_words(budget: objects_pb2.DisruptionBudget) -> str:
     return f"{word} {amount / 10_000:g}%" if bound.endswith("_millionths") else f"{word} {amount}"
 
 
-def revision_words(service: objects_pb2.Service) -> str:
+def format_revision(service: objects_pb2.Service) -> str:
     """Formats the revision and its rollout state, such as "3" or "3, paused: paused by an operator"."""
-    state = rollout_words(service)
+    state = format_rollout(service)
     suffix = "" if state == "current" else f", {state}"
     messages = [service.rollout.message, service.rollout.check_message] if suffix else []
     return f"{service.generation}{suffix}" + "".join(f": {message}" for message in filter(None, messages))
 
 
-def balance_words(balance: objects_pb2.Balance) -> str:
+def format_balance(balance: objects_pb2.Balance) -> str:
     """Formats a balancing policy, such as "round-robin" or "weighted (3 where node.labels.size == big)"."""
     text = objects_pb2.BalancePolicy.Name(balance.policy).removeprefix("BALANCE_POLICY_").lower().replace("_", "-")
     weights = "; ".join(f"{rule.weight} where {rule.constraint}" for rule in balance.weights)
@@ -167,7 +167,7 @@ def balance_words(balance: objects_pb2.Balance) -> str:
     return text + (", local first" if balance.local_first else "")
 
 
-def mount_words(mount: objects_pb2.Mount, hosts: Mapping[str, str]) -> str:
+def format_mount(mount: objects_pb2.Mount, hosts: Mapping[str, str]) -> str:
     """Formats a mount, such as "data at /var/lib/data (on host-2) (read-only)". `hosts` maps volumes to hosts."""
     kinds = {objects_pb2.Mount.KIND_TMPFS: "tmpfs", objects_pb2.Mount.KIND_BIND: mount.source}
     kinds[objects_pb2.Mount.KIND_SHIPPED] = mount.shipped.source
@@ -183,7 +183,7 @@ def with_ipv6(address: str, view: control_pb2.ServiceView) -> str:
     return f"{address} ({view.ipv6_addresses[address]})" if address in view.ipv6_addresses else address
 
 
-def _endpoint_words(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceView) -> str:
+def _format_endpoint(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceView) -> str:
     weight = f" (weight {endpoint.weight})" if endpoint.weight else ""
     states = ((endpoint.standby, " (standby)"), (not endpoint.ready, " (not ready)"), (endpoint.primary, " (primary)"))
     return with_ipv6(endpoint.address, view) + weight + next((text for holds, text in states if holds), "")

@@ -14,7 +14,7 @@ from cli.targets import list_services
 from proto import control_pb2, objects_pb2
 from proto.storage_pb2 import VolumeProblem
 from spec.formatting import advice_in, bytes_text
-from spec.volumes.storage import full_name, kind_words, state_words
+from spec.volumes.storage import format_driver, format_state, full_name
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
@@ -45,10 +45,10 @@ def ls_volumes(options: argparse.Namespace) -> int:
             hosts.get(volume.node_id, volume.node_id) or "-",
             ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
             words.age(volume.meta.created_unix_ms, now),
-            kind_words(volume.storage),
+            format_driver(volume.storage),
             bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",
             ", ".join(hosts.get(copy.node_id, copy.node_id) for copy in volume.copies if not copy.discard) or "-",
-            state_words(volume) if volume.node_id or volume.removing or volume.problems else "",
+            format_state(volume) if volume.node_id or volume.removing or volume.problems else "",
         )
 
     headings = ("VOLUME", "HOST", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")

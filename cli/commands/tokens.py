@@ -161,7 +161,7 @@ def ls(options: argparse.Namespace) -> int:
             token.meta.id,
             token.meta.name or "-",
             words.enum(objects_pb2.NodeRole.DESCRIPTOR, token.role),
-            state_words(token, now),
+            format_state(token, now),
             f"{len(token.used_by)} of {token.uses_max}" if token.uses_max else str(token.used_count),
             words.age(token.meta.created_unix_ms, now),
             token.created_by or "-",
@@ -169,7 +169,7 @@ def ls(options: argparse.Namespace) -> int:
     )
 
 
-def state_words(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
+def format_state(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
     if token.revoked:
         return "revoked"
     if token.expires_unix_ms <= now_unix_ms:

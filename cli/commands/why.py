@@ -12,7 +12,7 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output, words
 from cli.printing.hints import with_tenant
-from cli.printing.scaling import scaling_words
+from cli.printing.scaling import format_scaling
 from cli.problems import print_problems, read_problems
 from cli.targets import resolve
 from proto import objects_pb2, why_pb2
@@ -78,7 +78,7 @@ def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
     for scaled in reply.scaled:
         now_unix_ms = time.time_ns() // 1_000_000
         print(
-            f"{scaled.service}: {scaling_words(scaled.replicas, scaled.autoscale, scaled.autoscaling, now_unix_ms)}\n"
+            f"{scaled.service}: {format_scaling(scaled.replicas, scaled.autoscale, scaled.autoscaling, now_unix_ms)}\n"
         )
     if not reply.tasks:
         print(f"no task of {target} is wanted")

@@ -11,17 +11,17 @@ from proto.rules.log_receivers import driver_name
 COMMAND_CHARACTERS_MAX = 60
 
 
-def network_words(spec: objects_pb2.ServiceSpec) -> str:
+def format_networks(spec: objects_pb2.ServiceSpec) -> str:
     """Formats the networks, such as "default, shared (another app's)"."""
     return ", ".join(f"{name} (another app's)" if name in spec.external_networks else name for name in spec.networks)
 
 
-def init_words(init: objects_pb2.InitTask) -> str:
+def format_init_task(init: objects_pb2.InitTask) -> str:
     """Formats an init task, such as "migrate:1 up", or just "./check" if it uses the service's image."""
     return " ".join(filter(None, [init.image, _short([*init.entrypoint.values, *init.command.values])]))
 
 
-def hook_words(container: objects_pb2.ContainerSpec) -> str:
+def format_hooks(container: objects_pb2.ContainerSpec) -> str:
     """Formats the lifecycle hooks, such as "post_start ./warm, pre_stop ./drain"."""
     hooks = [("post_start", hook) for hook in container.post_start] + [
         ("pre_stop", hook) for hook in container.pre_stop
@@ -29,7 +29,7 @@ def hook_words(container: objects_pb2.ContainerSpec) -> str:
     return ", ".join(f"{when} {_short(hook.command)}" for when, hook in hooks)
 
 
-def logging_words(container: objects_pb2.ContainerSpec) -> str:
+def format_logging(container: objects_pb2.ContainerSpec) -> str:
     """Formats the log settings, such as "syslog, at most 3 files". Returns "" if the container has none."""
     if not container.HasField("logging"):
         return ""
@@ -48,7 +48,7 @@ def logging_words(container: objects_pb2.ContainerSpec) -> str:
     return ", ".join(filter(None, parts)) or "as the hosts say"
 
 
-def share_words(shares: objects_pb2.KernelShares) -> str:
+def format_shares(shares: objects_pb2.KernelShares) -> str:
     """Formats the CPU and swap settings, such as "cores 0-3, 512 CPU shares, swap 32M"."""
     swap = "unbounded" if shares.swap_bytes < 0 else words.size(shares.swap_bytes)
     parts = [
@@ -60,7 +60,7 @@ def share_words(shares: objects_pb2.KernelShares) -> str:
     return ", ".join(filter(None, parts))
 
 
-def isolation_words(isolation: objects_pb2.Isolation) -> str:
+def format_isolation(isolation: objects_pb2.Isolation) -> str:
     """Formats the isolation settings, such as "runtime crun, user namespace"."""
     parts = [
         f"runtime {isolation.runtime}" if isolation.runtime else "",
@@ -69,7 +69,7 @@ def isolation_words(isolation: objects_pb2.Isolation) -> str:
     return ", ".join(filter(None, parts))
 
 
-def sharing_words(sharing: objects_pb2.Sharing) -> str:
+def format_sharing(sharing: objects_pb2.Sharing) -> str:
     """Formats the shared namespaces, such as "processes and IPC of web"."""
     shared = " and ".join(filter(None, ["processes" if sharing.processes else "", "IPC" if sharing.ipc else ""]))
     return f"{shared} of {sharing.processes or sharing.ipc}" if shared else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proto import objects_pb2
-from proto.rules.device_rules import request_words
+from proto.rules.device_rules import format_device_request
 from spec.formatting import in_tenant
 
 HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
@@ -39,9 +39,9 @@ def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tupl
     return listed + [(name, "gone", "", ", ".join(task_names)) for name, task_names in sorted(gone.items())]
 
 
-def asked_words(resources: objects_pb2.Resources) -> str:
+def format_requested_devices(resources: objects_pb2.Resources) -> str:
     """Formats the requested devices, such as "2 nvidia.com/gpu, example.com/fuse=fuse"."""
-    return ", ".join(request_words(request) for request in resources.devices)
+    return ", ".join(format_device_request(request) for request in resources.devices)
 
 
 def _shared(device: objects_pb2.HostDevice) -> str:

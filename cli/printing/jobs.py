@@ -29,13 +29,13 @@ def find_run(service: objects_pb2.Service, number: int = 0) -> objects_pb2.JobRu
     return matching[-1] if matching else None
 
 
-def outcome_words(run: objects_pb2.JobRun) -> str:
+def format_outcome(run: objects_pb2.JobRun) -> str:
     return _OUTCOMES[run.outcome]
 
 
-def run_words(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
+def format_run(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
     """Formats a run, such as "run 3 failed after 12s, 2 of 5 completed: work.2: exit code 1"."""
-    text = f"run {run.number} {outcome_words(run)}"
+    text = f"run {run.number} {format_outcome(run)}"
     if run.finished_unix_ms:
         text += f" after {words.duration(run.finished_unix_ms - run.started_unix_ms)}"
     else:
@@ -44,7 +44,7 @@ def run_words(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
     return text + (f": {run.message}" if run.message else "")
 
 
-def schedule_words(service: objects_pb2.Service, held: bool = False) -> str:
+def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
     """Formats a schedule, such as "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100"."""
     schedule = service.spec.schedule
     next_run = f"next at {words.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
@@ -63,16 +63,16 @@ def course(
     run = find_run(service, number)
     if run is None:
         if service.spec.HasField("schedule") and not number:
-            return "done", schedule_words(service), ()
+            return "done", format_schedule(service), ()
         return ("done", "not run again", ()) if service.skipped and not number else ("going", "not begun yet", ())
     text = f"{run.succeeded}/{run.wanted} completed"
     if run.outcome == objects_pb2.JobRun.OUTCOME_SUCCEEDED:
         return "done", text, ()
     if run.finished_unix_ms:
         if service.spec.HasField("schedule") and not number:  # the job will run again, so the deploy has not failed
-            return "done", f"{schedule_words(service)}; run {run.number} {outcome_words(run)}", ()
-        return "failed", f"{text}, {outcome_words(run)}", (run.message,)
+            return "done", f"{format_schedule(service)}; run {run.number} {format_outcome(run)}", ()
+        return "failed", f"{text}, {format_outcome(run)}", (run.message,)
     running = sum(task.run == run.number and task.status.state == objects_pb2.TASK_STATE_RUNNING for task in tasks)
     if service.spec.HasField("schedule") and not number:
-        return "done", f"{schedule_words(service)}; run {run.number} goes on", ()
+        return "done", f"{format_schedule(service)}; run {run.number} goes on", ()
     return "going", f"{text}, {running} running", ()

@@ -14,18 +14,18 @@ _STATES = {
 }
 
 
-def state_words(release: Release, current: int) -> str:
+def format_state(release: Release, current: int) -> str:
     """Formats a release's state, such as "current", "replaced", "current, failed" or "failed, rolled back"."""
     parts = ["current" * (release.number == current), _STATES.get(release.state), "rolled back" * release.rolled_back]
     return ", ".join(filter(None, parts)) or "replaced"
 
 
-def commit_words(release: Release) -> str:
+def format_commit(release: Release) -> str:
     commit = release.commit
     return commit.id[:COMMIT_CHARACTERS] + " (modified)" * commit.modified + " (not built)" * commit.not_built
 
 
-def change_words(release: Release) -> str:
+def describe_change(release: Release) -> str:
     source = release.images_from
     origin = (
         f"back to {release.back_to}" if release.back_to else f"from {source.app}:{source.number}" * bool(source.app)
@@ -33,7 +33,7 @@ def change_words(release: Release) -> str:
     return ": ".join(filter(None, (origin, release.commit.subject))) or ", ".join(release.changed)
 
 
-def running_words(listing: ListReleasesReply) -> list[str]:
+def describe_running(listing: ListReleasesReply) -> list[str]:
     """Returns a sentence for each release that tasks run, newest first."""
     services: dict[int, list[str]] = {}
     for entry in listing.services:

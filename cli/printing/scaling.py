@@ -10,10 +10,12 @@ def scaling_row(service: objects_pb2.Service, now_unix_ms: int) -> str:
     """Returns the autoscaling summary, or "" if the service has a fixed replica count."""
     if not service.spec.HasField("autoscale"):
         return ""
-    return scaling_words(service.spec.replicas, service.spec.autoscale, service.autoscaling, now_unix_ms)
+    return format_scaling(service.spec.replicas, service.spec.autoscale, service.autoscaling, now_unix_ms)
 
 
-def scaling_words(replicas: int, scale: objects_pb2.Autoscale, found: objects_pb2.Autoscaling, now_unix_ms: int) -> str:
+def format_scaling(
+    replicas: int, scale: objects_pb2.Autoscale, found: objects_pb2.Autoscaling, now_unix_ms: int
+) -> str:
     """Formats the replica range, the latest evaluation and the latest change: "3 tasks of 2 to 10 by load; ..."."""
     text = f"{words.plural(replicas, 'task')} of {scale.replicas_min} to {scale.replicas_max} by load"
     if not found.state:

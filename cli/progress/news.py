@@ -8,7 +8,7 @@ from cli.progress.stages import Line, Progress
 
 LONG_WAIT_S = 10.0  # also the minimum interval between two lines about the same wait
 UNCHANGED_WAIT_S = 60.0  # CI systems end jobs that print nothing
-_AFTERWORDS = {"failed": " (failed)", "back": " (rolled back)", "paused": " (paused)"}
+_SUFFIXES = {"failed": " (failed)", "back": " (rolled back)", "paused": " (paused)"}
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,7 @@ class News:
             reported = before.get(line.name, _Said(None, elapsed_s))
             if line.mark != "going":
                 if reported.line is None or (reported.line.mark, reported.line.text) != (line.mark, line.text):
-                    messages.append(f"{line.name}: {line.text}{_AFTERWORDS.get(line.mark, '')}")
+                    messages.append(f"{line.name}: {line.text}{_SUFFIXES.get(line.mark, '')}")
                 reported = _Said(line, elapsed_s)
             elif reported.line is not None and reported.line.mark != "going":
                 reported = _Said(None, elapsed_s)

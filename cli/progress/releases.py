@@ -19,7 +19,7 @@ from cli.failure import (
 )
 from cli.printing import output
 from cli.printing.plain_text import harmless
-from cli.printing.releases import rollback_notes, running_words
+from cli.printing.releases import describe_running, rollback_notes
 from cli.progress.live import Live
 from cli.progress.rollouts import Following, ServicesFailed
 from cli.progress.waiting import Wait
@@ -142,7 +142,7 @@ def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, 
 def _with_versions(failure: CommandFailed, listing: ListReleasesReply, number: int) -> CommandFailed:
     if len(listing.releases) < 2:
         return failure
-    lines = [failure.message, *(f"{line[0].upper()}{line[1:]}." for line in running_words(listing))]
+    lines = [failure.message, *(f"{line[0].upper()}{line[1:]}." for line in describe_running(listing))]
     if listing.previous and listing.app.release == number:
         lines.append(
             f"To take all services back to release {listing.previous}: fairway rollback {listing.app.meta.name}"

@@ -10,7 +10,7 @@ from proto.control_pb2 import InspectRequest, ListEventsRequest, ListServicesReq
 from proto.rules.roles import Verb
 from raft.schema import Owner, kind_of_table
 from spec.app import app_name_problem
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 
 
 def check_filter(access: Access, request: Any) -> None:
@@ -18,8 +18,8 @@ def check_filter(access: Access, request: Any) -> None:
     rights = access.rights
     if isinstance(request, ListEventsRequest | ListAuditRequest | ListServicesRequest):
         check_app(access, request.app)
-    elif isinstance(request, InspectRequest) and request.kind in WORDS:
-        kind = kind_of_table(WORDS[request.kind].plural)
+    elif isinstance(request, InspectRequest) and request.kind in STORED_BY_NAME:
+        kind = kind_of_table(STORED_BY_NAME[request.kind].plural)
         if kind is not None and kind.owner is Owner.CLUSTER and not rights.has(Verb.VIEW):
             raise rights.refusal(Verb.VIEW)
 

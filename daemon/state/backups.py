@@ -17,7 +17,7 @@ from raft.store import Store
 from raft.view import unfiltered
 from spec.alerts import BACKUP_AHEAD, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_SHRUNK, BACKUP_UNVERIFIED
 from spec.formatting import duration_text, utc_text
-from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS
+from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS
 from spec.volumes.storage import MEMORY, full_name
 
 HOUR_MS = 3_600_000
@@ -213,6 +213,6 @@ def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
     if status.HasField("good"):
         made = status.good.snapshot
         age = duration_text(max(now_unix_ms - made.unix_ms, 1000) // 1000 * 1000)
-        yield f"Last backup: {age} ago to {made.target} ({KIND_WORDS.get(made.kind, made.kind)})."
+        yield f"Last backup: {age} ago to {made.target} ({KIND_LABELS.get(made.kind, made.kind)})."
     elif volume.HasField("backup") and volume.node_id:
         yield f"It has not been backed up to {volume.backup.target} since it was created."

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from daemon.state.backups import note_loss, waits_for_restore
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
-from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, fails_over, full_name, missing_words
+from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, describe_missing, fails_over, full_name
 
 GROW, DELETE, MEASURE = "grow ", "delete ", "measure "  # keys of results in a VolumeReport
 CSI_NODES_MAX = 8
@@ -124,7 +124,7 @@ def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
     if restoring := waits_for_restore(volume):
         return restoring
     if volume.HasField("search"):
-        return missing_words(volume)
+        return describe_missing(volume)
     if not volume.node_id:
         return ""
     if volume.HasField("conversion"):

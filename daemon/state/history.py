@@ -12,7 +12,7 @@ from raft.schema import CREATED, REMOVED, UPDATED, Kind, Owner, kind_of_message,
 from raft.store import Change, Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
-from spec.stored import WORD_OF, WORDS
+from spec.stored import STORED_BY_NAME, WORD_OF
 
 
 def kind_name_of(stored: Any) -> str:
@@ -48,5 +48,5 @@ def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
 
 @cache
 def _kind_of_word(word: str) -> Kind | None:
-    table = WORDS[word].plural if word in WORDS else f"{word.replace('-', '_')}s"
+    table = STORED_BY_NAME[word].plural if word in STORED_BY_NAME else f"{word.replace('-', '_')}s"
     return kind_of_table("task_files" if table == "files" else table)

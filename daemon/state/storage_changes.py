@@ -18,9 +18,9 @@ from spec.volumes.storage import (
     Can,
     capabilities,
     driver_of,
+    format_driver,
     full_name,
     is_tracked,
-    kind_words,
     options_of,
     reservations,
     settled,
@@ -74,7 +74,7 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
         if plugin.name == volume.storage.plugin:
             able &= ~((Can(0) if plugin.grows else Can.GROW) | (Can(0) if plugin.snapshots else Can.SNAPSHOT))
     if can not in able:
-        driver = kind_words(volume.storage)
+        driver = format_driver(volume.storage)
         words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
         if can is Can.SNAPSHOT:
             way = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE

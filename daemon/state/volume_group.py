@@ -16,7 +16,7 @@ from daemon.state.volumes import spec_of_slot, uses
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, Failover, Trashed, VolumeCopy, VolumeMove, VolumeSource
-from spec.volumes.storage import MEMORY, Can, capabilities, fails_over, kind_words
+from spec.volumes.storage import MEMORY, Can, capabilities, fails_over, format_driver
 from spec.volumes.trash import whole_entry
 
 
@@ -60,7 +60,7 @@ class Group:
                 return f"the tasks of {service.meta.name} are bound to their hosts"
         for each in self.volumes:
             if Can.MOVE not in capabilities(each.storage):
-                return f"volume {each.meta.name} has the driver {kind_words(each.storage)}"
+                return f"volume {each.meta.name} has the driver {format_driver(each.storage)}"
             if by_itself and not fails_over(each.storage):
                 return f"volume {each.meta.name} has no copies"
         return ""

@@ -66,7 +66,7 @@ def requests_problem(requests: Iterable[devices_pb2.DeviceRequest]) -> str:
     return next((problem for request in found if (problem := request_problem(request))), "")
 
 
-def request_words(request: devices_pb2.DeviceRequest) -> str:
+def format_device_request(request: devices_pb2.DeviceRequest) -> str:
     """Formats a request, as in "2 nvidia.com/gpu with model == A100", "all nvidia.com/gpu" or "nvidia.com/gpu=0"."""
     if request.names:
         return ", ".join(f"{request.kind}={name}" for name in request.names)

@@ -71,7 +71,7 @@ _PORTS = {"syslog": {"tcp": 514, "udp": 514, "tcp+tls": 6514}, "fluentd": {"tcp"
 _KEYS = {"syslog": "syslog-address", "fluentd": "fluentd-address", "otlp": "otlp-endpoint"}
 _USUAL = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
 _TEMPLATE = re.compile(r"\{\{\s*\.([A-Za-z]+)\s*\}\}")
-TAG_WORDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
+TAG_FIELDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
 
 
 @dataclass(frozen=True)
@@ -178,14 +178,14 @@ def option_problem(driver: str, name: str, value: str) -> str:
         return f"{value!r} is neither true nor false"
     if name.endswith(("-cert", "-key")) and not value.startswith("/"):
         return f"{value!r} is no absolute path on the task's host"
-    unknown = [word for word in _TEMPLATE.findall(value) if word not in TAG_WORDS] if name == "tag" else []
+    unknown = [word for word in _TEMPLATE.findall(value) if word not in TAG_FIELDS] if name == "tag" else []
     if unknown or (name == "tag" and "{{" in _TEMPLATE.sub("", value)):
         return f"{value!r} has a template that Fairway does not know; there are " + ", ".join(
-            f"{{{{.{word}}}}}" for word in sorted(TAG_WORDS)
+            f"{{{{.{word}}}}}" for word in sorted(TAG_FIELDS)
         )
     return ""
 
 
 def tag_of(options: Mapping[str, str], words: Mapping[str, str]) -> str:
-    """Returns the tag with its templates expanded. The keys of `words` are TAG_WORDS."""
+    """Returns the tag with its templates expanded. The keys of `words` are TAG_FIELDS."""
     return _TEMPLATE.sub(lambda match: words.get(match[1], ""), options.get("tag", "") or "{{.Name}}")

@@ -27,7 +27,7 @@ _PLACE = "sent"
 class Receiver:
     driver: str  # of log_receivers.DRIVERS
     options: Mapping[str, str]
-    words: Mapping[str, str]  # values for the tag template, keyed by log_receivers.TAG_WORDS
+    words: Mapping[str, str]  # values for the tag template, keyed by log_receivers.TAG_FIELDS
     own: bool = True  # whether the receiver may be on this host
     closed: tuple[str, ...] = ()  # further CIDRs that count as this host
 

@@ -21,7 +21,7 @@ from spec.volumes.storage import DRIVERS, STORAGE, Can, driver_of
 # Kinds of snapshots in a repository.
 LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
 FILES = "files"  # a volume's files that are backed up alongside its dump
-KIND_WORDS = {
+KIND_LABELS = {
     LIVE: "live copy",
     SNAPSHOT: "snapshot",
     STOPPED: "files at rest",
@@ -51,7 +51,7 @@ RETENTION = Table(
 )
 
 
-def retention_words(keep: BackupRetention) -> str:
+def format_retention(keep: BackupRetention) -> str:
     return ",".join(f"{field.name}={count}" for field, count in keep.ListFields())
 
 
@@ -180,7 +180,7 @@ BACKUP_HOOKS = Field(
 )
 
 
-def restore_words(run: BackupRun) -> str:
+def describe_restore(run: BackupRun) -> str:
     """Describes a successful restore or drill."""
     took = duration_text(max(run.result.finished_unix_ms - run.started_unix_ms, 1000) // 1000 * 1000)
     started = ", and its service worked on it" * run.staged
@@ -244,7 +244,7 @@ def access_problems(access: BackupAccess) -> Iterator[str]:
         yield f"the settings have more than {ACCESS_BYTES_MAX >> 10} KiB"
 
 
-def unreadable_words(snapshot_ids: Sequence[str]) -> str:
+def describe_unreadable(snapshot_ids: Sequence[str]) -> str:
     """Returns a warning about damaged snapshots. There is no way to tell what they were backups of."""
     names = names_text([snapshot_id[:ID_CHARACTERS] for snapshot_id in snapshot_ids], "snapshots")
     return f"the repository has damaged snapshots ({names}), which may be newer than this backup"

@@ -32,7 +32,7 @@ _OTHER_KINDS = {
     "image": "copy the files into the service's own image",
 }
 FILE_KINDS = {"secrets": objects.FILE_KIND_SECRET, "configs": objects.FILE_KIND_CONFIG}
-FILE_WORDS = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
+FILE_KIND_NAMES = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
 
 
 def _is_absolute(source: str) -> bool:
@@ -180,7 +180,7 @@ def _add(mount: objects.Mount, container: Any, at: KeyPath) -> objects.Mount | N
     return added
 
 
-def mount_words(mount: objects.Mount) -> str:
+def format_mount(mount: objects.Mount) -> str:
     """Formats a mount, such as "volume data at /data (read only)"."""
     if mount.kind == objects.Mount.KIND_SHIPPED:
         return f"{mount.shipped.source} at {mount.target}{' (read only)' if mount.read_only else ''}"
@@ -199,7 +199,7 @@ def mount_words(mount: objects.Mount) -> str:
 
 class Mounts(Own):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({mount_words(mount) for mount in side or ()} for side in (old, new))
+        was, now = ({format_mount(mount) for mount in side or ()} for side in (old, new))
         reasons = [f"{label} {mount} removed" for mount in sorted(was - now)]
         reasons += [f"{label} {mount} added" for mount in sorted(now - was)]
         return reasons + _shipped_changes(old or (), new or ()) or [f"{label}s changed"]
@@ -302,7 +302,7 @@ class Files(Own):
         known = {(file.kind, file.name, _place(file)): file for file in old or ()}
         for file in new or ():
             before = known.pop((file.kind, file.name, _place(file)), None)
-            word = f"{FILE_WORDS.get(file.kind, 'file')} {file.name}"
+            word = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
             if before is None:
                 reasons.append(f"{word} added at {_place(file)}")
             elif before.version != file.version:
@@ -312,7 +312,8 @@ class Files(Own):
             elif before != file:
                 reasons.append(f"{word}: {f'the rest of {_place(file)}' if file.variable else 'owner or mode'} changed")
         removed = [
-            f"{FILE_WORDS.get(file.kind, 'file')} {file.name} removed from {_place(file)}" for file in known.values()
+            f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name} removed from {_place(file)}"
+            for file in known.values()
         ]
         return reasons + removed
 
@@ -333,9 +334,9 @@ def _check_files(value: Any, at: KeyPath) -> None:
     targets = set()
     secrets_at = at
     for file in value:
-        what = f"{FILE_WORDS.get(file.kind, 'file')} {file.name}"
+        what = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
         at = _of_file(secrets_at, file)
-        if file.kind not in FILE_WORDS or not file.name:
+        if file.kind not in FILE_KIND_NAMES or not file.name:
             at.refuse("has a file that is neither a secret nor a config")
         elif file.variable:
             continue  # see spec/secret_variables.py

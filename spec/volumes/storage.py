@@ -151,7 +151,7 @@ def is_tracked(storage: Storage) -> bool:
     return bool(storage.copies) and storage.file_system == EXT4
 
 
-def kind_words(storage: Storage) -> str:
+def format_driver(storage: Storage) -> str:
     """Describes the driver, such as "image (xfs)"."""
     detail = storage.plugin or file_system_of(storage)
     return driver_of(storage) + (f" ({detail})" if detail else "")
@@ -248,21 +248,21 @@ def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
     return 0 if copy.current else max(now_unix_ms - copy.taken_unix_ms, 1)
 
 
-def missing_words(volume: Volume, problem: str = "") -> str:
+def describe_missing(volume: Volume, problem: str = "") -> str:
     """Explains why a task is waiting for the volume."""
     name = full_name(volume)
     why = problem or volume.problem or SEARCHING
     return f"waits for volume {name}: {why}; see `fairway volume why {name}`"
 
 
-def state_words(volume: Volume) -> str:
+def format_state(volume: Volume) -> str:
     """Describes the volume's current activity and problems. Returns "" if there are none."""
     return "; ".join(
-        filter(None, dict.fromkeys([_phase_words(volume), *(problem.message for problem in volume.problems)]))
+        filter(None, dict.fromkeys([_describe_phase(volume), *(problem.message for problem in volume.problems)]))
     )
 
 
-def _phase_words(volume: Volume) -> str:
+def _describe_phase(volume: Volume) -> str:
     granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
     copies = [copy for copy in volume.copies if not copy.discard]
     complete = sum(bool(copy.taken_unix_ms) for copy in copies)

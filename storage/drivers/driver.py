@@ -12,7 +12,7 @@ import trio
 from proto.objects_pb2 import Volume
 from proto.process import durable
 from proto.storage_pb2 import CsiVolume, VolumeSnapshot
-from spec.volumes.storage import kind_words
+from spec.volumes.storage import format_driver
 from storage import volume_import
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
@@ -148,4 +148,4 @@ class Driver:
         await trio.to_thread.run_sync(blocking)
 
     def _cannot(self, what: str) -> StorageFailure:
-        return StorageFailure(f"a volume of the driver {kind_words(self.volume.storage)} cannot {what}")
+        return StorageFailure(f"a volume of the driver {format_driver(self.volume.storage)} cannot {what}")

@@ -9,7 +9,7 @@ import sys
 from cli.commands.tasks.exec import Session, find_task, given_environment
 from cli.connection import connect
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.pulling import pull, pulled_words
+from cli.pulling import describe_pull, pull
 from proto import host_pb2
 
 IMAGE_VARIABLE = "FAIRWAY_DEBUG_IMAGE"
@@ -30,7 +30,7 @@ def debug(options: argparse.Namespace) -> int:
     name = f"{task.app}/{task.meta.name}"
     reply = pull(cluster, image, False, sys.stderr)
     if not reply.present:
-        print(pulled_words(reply), file=sys.stderr)
+        print(describe_pull(reply), file=sys.stderr)
     start = host_pb2.ExecStart(
         task_id=task.meta.id,
         command=command,

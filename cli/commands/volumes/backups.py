@@ -16,7 +16,7 @@ from cli.progress.waiting import Wait, waiting
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from spec.formatting import plural
-from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS, LIVE, ORIGINAL, restore_words
+from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS, LIVE, ORIGINAL, describe_restore
 from spec.volumes.storage import MEMORY
 
 LIST_SECONDS_MAX = 600.0
@@ -106,7 +106,7 @@ def ls(options: argparse.Namespace) -> int:
     def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
         marks = {"by hand": each.manual, "incomplete": each.incomplete, "shrunk": each.shrunk, "damaged": each.damaged}
         marks |= {"of an earlier volume": each.earlier_volume, "of older data": each.behind}
-        kind = ", ".join([KIND_WORDS.get(each.kind, each.kind), *filter(marks.get, marks)])
+        kind = ", ".join([KIND_LABELS.get(each.kind, each.kind), *filter(marks.get, marks)])
         subject = each.volume or each.cluster_name
         size = words.size(each.bytes) if each.files else "-"
         maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"
@@ -125,7 +125,9 @@ def ls(options: argparse.Namespace) -> int:
     code = output.print_list(options, reply.snapshots, lambda snapshot: snapshot.id[:ID_CHARACTERS], headings, row)
     if (last := reply.restored).id and options.output != "json" and not options.quiet:
         age = words.age(last.result.finished_unix_ms, now)
-        print(f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {restore_words(last)}.")
+        print(
+            f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {describe_restore(last)}."
+        )
     return code
 
 
@@ -186,7 +188,7 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     took = words.duration(result.finished_unix_ms - run.started_unix_ms)
     if run.HasField("restore"):
         backup = run.restore
-        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_WORDS.get(backup.kind, backup.kind)} of {_time(backup)})"
+        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_LABELS.get(backup.kind, backup.kind)} of {_time(backup)})"
         return f"Restored {f'{run.path} in ' * bool(run.path)}{started.name} from backup {source} in {took}."
     backup = result.snapshot
     amount = f"{words.size(result.bytes)}, {words.size(result.added_bytes)} new"

@@ -28,8 +28,8 @@ from spec.volumes.storage import (
     CSI,
     SIZE,
     STORAGE,
+    format_driver,
     full_name,
-    kind_words,
     slot_stem,
     standalone_problems,
     take_driver_options,
@@ -197,7 +197,7 @@ def convert(options: argparse.Namespace) -> int:
     named = _change(options, "convert", converted, convert=storage)
     for each in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
         wait_for_volume(cluster, options, f"convert volume {full_name(each)}", each.meta.id, converted)
-    return _tell(options, named, f"Volume {options.volume} has the driver {kind_words(named.storage)}")
+    return _tell(options, named, f"Volume {options.volume} has the driver {format_driver(named.storage)}")
 
 
 def reset(options: argparse.Namespace) -> int:

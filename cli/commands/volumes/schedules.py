@@ -14,7 +14,7 @@ from cli.printing import output
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest
-from spec.volumes.backups import retention_words
+from spec.volumes.backups import format_retention
 
 
 def back_up(options: argparse.Namespace) -> int:
@@ -35,13 +35,13 @@ def back_up(options: argparse.Namespace) -> int:
     cluster = connect(options)
     require_level(cluster, operation, RECOVERY_LEVEL, NEEDS_LEVEL)
     (volume,) = fetch(cluster, "volume", cluster.ask(operation).ChangeVolume(request).volume_id).volumes
-    return output.print_result(options, volume, f"Volume {options.volume} {_policy_words(volume.backup)}.")
+    return output.print_result(options, volume, f"Volume {options.volume} {_describe_policy(volume.backup)}.")
 
 
-def _policy_words(policy: BackupPolicy) -> str:
+def _describe_policy(policy: BackupPolicy) -> str:
     if not policy.target:
         return "is no longer backed up; its backups are kept"
     if not policy.cron:
         return f"is backed up to {policy.target} only on request"
     when = f'"{policy.cron}" ({policy.time_zone or "UTC"})'
-    return f"is backed up to {policy.target} at {when}, and keeps {retention_words(policy.keep) or 'all backups'}"
+    return f"is backed up to {policy.target} at {when}, and keeps {format_retention(policy.keep) or 'all backups'}"

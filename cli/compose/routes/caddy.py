@@ -50,7 +50,7 @@ class Caddy:
         for service, sites in self._sites.items():
             for site in sites.values():
                 label = site.take("")
-                named = {found[2] for word in _words(label) if (found := _ADDRESS.match(word))}
+                named = {found[2] for word in _tokens(label) if (found := _ADDRESS.match(word))}
                 # This site may hold the imported site's access restrictions.
                 if named & {host for host, _ in self._shared}:
                     label.refusal(f"is part of an imported site; set x-fairway.http.from_labels of {service} too")
@@ -58,7 +58,7 @@ class Caddy:
                     label.warn(f"has no effect: {service} lacks x-fairway.http.from_labels")
 
 
-def _words(label: Source) -> list[str]:
+def _tokens(label: Source) -> list[str]:
     return label.text("").lower().replace(",", " ").split()
 
 
@@ -67,10 +67,10 @@ def _addresses(site: Labels, options: Source) -> list[tuple[str, Node | None]]:
     internal = site.take("tls")
     if internal.text("internal") != "internal":
         raise internal.refusal("must be internal; from_labels.tls chooses another issuer or a secret")
-    if not _words(label):
+    if not _tokens(label):
         raise label.refusal("needs the address of a site; global options have no equivalent")
     found: list[tuple[str, Node | None]] = []
-    for address in _words(label):
+    for address in _tokens(label):
         parts = _ADDRESS.fullmatch(address)
         if not parts or (parts[1], parts[3]) in (("http", "443"), ("https", "80")):
             raise label.refusal(f"has {address}, which is not a host name for HTTP on port 80 or HTTPS on port 443")
@@ -88,7 +88,7 @@ def _directives(labels: Labels, name: str) -> list[Labels]:
 
 def _of_site(site: Labels) -> Keys:
     encode = site.take("encode")
-    if set(_words(encode)) - {"gzip", "zstd"}:
+    if set(_tokens(encode)) - {"gzip", "zstd"}:
         encode.refusal("must be gzip, zstd or both")
     return {"compress": bool(encode), "response_headers": _changes(site, "header")}
 

@@ -20,7 +20,7 @@ from proto.process import ticker
 from proto.process.signals import Signal
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
-from spec.volumes.storage import SEARCHING, missing_words
+from spec.volumes.storage import SEARCHING, describe_missing
 from spec.volumes.trash import is_named
 from spec.zones import is_kept
 from storage import replica
@@ -83,7 +83,7 @@ class DataGuard:
             except StorageFailure as error:
                 if not isinstance(cause := error.__cause__ or error, Missing) or self._is_booting(task_id):
                     raise
-                if (words := missing_words(volume, str(cause))) != told:
+                if (words := describe_missing(volume, str(cause))) != told:
                     progress(told := words)
             with trio.move_on_after(RETRY_S):
                 await changed.wait()

@@ -14,7 +14,7 @@ from daemon.access.audit.index import AuditIndex
 from daemon.access.history import may_see_event
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.filter import EventFilter, EventPosition
-from daemon.monitoring.summaries.queries import has_words, limit_of, words_of
+from daemon.monitoring.summaries.queries import contains_terms, limit_of, search_terms
 from daemon.monitoring.summaries.yielding import Yielder
 from daemon.node.errors import Refused
 from daemon.state import lookup
@@ -81,7 +81,7 @@ async def event_page(archive: EventArchive, store: Store, access: Access, query:
         since_unix_ms=query.since_unix_ms,
         until_unix_ms=query.until_unix_ms,
         warnings=query.problems,
-        words=words_of(query),
+        words=search_terms(query),
     )
     found, rest = await newest_events(archive, store, access, wanted, limit_of(query), start)
     page = SummaryPage(next=_event_key(rest) if rest is not None else "")
@@ -104,7 +104,7 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
     store = index.store
     await index.catch_up()
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
-    page, words, looked_at, last_key = SummaryPage(), words_of(query), 0, ""
+    page, words, looked_at, last_key = SummaryPage(), search_terms(query), 0, ""
     async for key, identifier in Yielder(_records_after(index, query.after)):
         if len(page.rows) == limit_of(query) or looked_at == EXAMINED_MAX:
             page.next = last_key
@@ -115,7 +115,7 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
             continue
         if query.id not in ("", *(each.id for each in record.objects)) or not is_shown(store, access, request, record):
             continue
-        if not words or has_words(words, record_line(record)):
+        if not words or contains_terms(words, record_line(record)):
             page.rows.append(_audit_row(key, record))
     return page
 

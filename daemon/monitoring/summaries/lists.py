@@ -9,7 +9,7 @@ from typing import Any
 
 from daemon.monitoring.health.problems import Health
 from daemon.monitoring.summaries.problems import RowProblems
-from daemon.monitoring.summaries.queries import has_words, key_of, limit_of, words_of
+from daemon.monitoring.summaries.queries import contains_terms, key_of, limit_of, search_terms
 from daemon.monitoring.summaries.tallies import Tallies, task_problem
 from daemon.monitoring.summaries.urls import Urls
 from daemon.monitoring.summaries.volumes import volume_summary
@@ -93,26 +93,26 @@ class ListBuilder:
 
     async def _nodes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words, node_id = words_of(query), self._node_id(query)
+        words, node_id = search_terms(query), self._node_id(query)
         async for node in Yielder(self._named(objects.Node, query)):
             meta = node.meta
             if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
                 continue
-            if not words or has_words(words, meta.name, meta.id, node.address, *_labels(meta)):
+            if not words or contains_terms(words, meta.name, meta.id, node.address, *_labels(meta)):
                 found.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
         return found
 
     async def _apps(self, query: Query) -> list[Match]:
-        words = words_of(query)
+        words = search_terms(query)
         return [
             (_key(app), partial(self._app_row, app))
             async for app in Yielder(self._named(objects.App, query))
-            if has_words(words, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
+            if contains_terms(words, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
         ]
 
     async def _services(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words = words_of(query)
+        words = search_terms(query)
         async for service in Yielder(self._named(objects.Service, query)):
             meta = service.meta
             if query.service not in ("", meta.name) or (query.problems and not self._has_problem(service)):
@@ -120,29 +120,29 @@ class ListBuilder:
             if query.rolling and service.rollout.state in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE):
                 continue
             name, image = f"{service.app}/{meta.name}", service.spec.container.image
-            if not words or has_words(words, name, meta.id, image, *_labels(meta)):
+            if not words or contains_terms(words, name, meta.id, image, *_labels(meta)):
                 found.append((_key(service), partial(self._service_row, service)))
         return found
 
     async def _volumes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words, node_id = words_of(query), self._node_id(query)
+        words, node_id = search_terms(query), self._node_id(query)
         async for volume in Yielder([*filter(is_listed, self._named(objects.Volume, query))]):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue
-            if has_words(words, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
+            if contains_terms(words, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
                 found.append((_key(volume), partial(self._volume_row, volume)))
         return found
 
     async def _routes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words = words_of(query)
+        words = search_terms(query)
         async for view in Yielder(list_routes(self.store, RouteNames(self.store))):
             row = _route_row(view)
             if query.app not in ("", row.app) or query.service not in ("", row.route.service):
                 continue
-            if (row.problem or not query.problems) and has_words(words, row.name, view.host + row.route.path):
+            if (row.problem or not query.problems) and contains_terms(words, row.name, view.host + row.route.path):
                 found.append((key_of(view.host, identifier=view.name), partial(_route_row, view)))
         return found
 
@@ -155,7 +155,7 @@ class ListBuilder:
             if query.app in ("", service.app) and query.service in ("", service.meta.name)
         )
         matches: list[Match] = []
-        total, words, after = 0, words_of(query), query.after
+        total, words, after = 0, search_terms(query), query.after
         async for prefix, service in Yielder(services):
             tally = self.tallies.of(service)
             if query.problems and not tally.troubled_count:
@@ -189,7 +189,9 @@ class ListBuilder:
         if not words:
             return True
         meta, host = task.meta, self._node_name(task.node_id)
-        return has_words(words, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image)
+        return contains_terms(
+            words, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image
+        )
 
     # ---- their rows -----------------------------------------------------------------------------------
 

@@ -36,7 +36,7 @@ def check_query(query: Query) -> None:
             raise Refused(f"`{field.name}` is longer than {TEXT_CHARACTERS_MAX} characters")
     if query.limit > ROWS_MAX:
         raise Refused(f"a page has at most {ROWS_MAX} rows; ask for the next one with `after`")
-    if len(words_of(query)) > WORDS_MAX:
+    if len(search_terms(query)) > WORDS_MAX:
         raise Refused(f"a search has at most {WORDS_MAX} words")
 
 
@@ -44,11 +44,11 @@ def limit_of(query: Query) -> int:
     return query.limit or ROWS_DEFAULT
 
 
-def words_of(query: Query) -> tuple[str, ...]:
+def search_terms(query: Query) -> tuple[str, ...]:
     return tuple(query.search.casefold().split())
 
 
-def has_words(words: tuple[str, ...], *texts: str) -> bool:
+def contains_terms(words: tuple[str, ...], *texts: str) -> bool:
     text = " ".join(texts).casefold()
     return all(word in text for word in words)
 

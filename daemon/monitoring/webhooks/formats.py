@@ -58,10 +58,10 @@ def request_for(message: Message, envelope: Envelope) -> Request:
 
 def mail_text(message: Message, cluster: str) -> tuple[str, str]:
     """Returns the subject and body of the e-mail."""
-    return _no_encoded_words(message.title(cluster)), text_of(message, Style(100_000))
+    return _break_mime_encoding(message.title(cluster)), text_of(message, Style(100_000))
 
 
-def _no_encoded_words(text: str) -> str:
+def _break_mime_encoding(text: str) -> str:
     """Breaks up MIME encoded words, since mail clients decode `=?utf-8?q?=0A?=` in a header to a line break."""
     return text.replace("=?", "=\u200b?")
 

@@ -17,7 +17,7 @@ from spec.encodings import NotText, read_text
 FILE_BYTES_MAX = 1 << 20
 
 _TABLES: dict[str, type[Any]] = typing.get_type_hints(Config)
-_WORDS = {str: "text in quotes", int: "a whole number", bool: "true or false", Path: "a path in quotes"}
+_TYPE_NAMES = {str: "text in quotes", int: "a whole number", bool: "true or false", Path: "a path in quotes"}
 
 
 def load(path: Path | None = None) -> Config:
@@ -100,7 +100,7 @@ class _Reader:
             return tuple(self._table(f"{table}.{key}", entry, item) for item in raw)
         if listed and isinstance(raw, list) and all(isinstance(item, str) for item in raw):
             return tuple(raw)
-        wanted = 'a list of texts, as in ["one", "two"]' if listed else _WORDS[kind]
+        wanted = 'a list of texts, as in ["one", "two"]' if listed else _TYPE_NAMES[kind]
         self._fail(table, key, f"{key} in [{table}] must be {wanted}, not {raw!r}")
         raise AssertionError("not reached")
 

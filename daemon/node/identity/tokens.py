@@ -25,7 +25,7 @@ FIRST_VOTERS_VALID_MS = 3_600_000  # for the token from `fairway init`; short, s
 USED_BY_HOSTS_MAX = 1_000
 TEXT_CHARACTERS_MAX = 256
 
-_ROLE_WORDS: dict[str, objects.NodeRole.ValueType] = {
+_ROLES_BY_NAME: dict[str, objects.NodeRole.ValueType] = {
     "voter": objects.NODE_ROLE_VOTER,
     "worker": objects.NODE_ROLE_WORKER,
 }
@@ -46,7 +46,7 @@ def create(
     token_id: str, name: str, role: objects.NodeRole.ValueType, expires_unix_ms: int, ca_sha256: bytes
 ) -> tuple[objects.JoinToken, str]:
     """Returns the object to store and the text to show once. `name` may be empty. Raises Refused for a bad role."""
-    words = [word for word, value in _ROLE_WORDS.items() if value == role]
+    words = [word for word, value in _ROLES_BY_NAME.items() if value == role]
     if not words:
         raise Refused("a join token needs a role: voter or worker")
     secret = secrets.token_bytes(SECRET_BYTES)
@@ -65,9 +65,9 @@ def parse(text: str) -> ParsedToken:
     parts = text.strip().lower().split("-") if len(text) <= TEXT_CHARACTERS_MAX else []
     if not parts or parts[0] != "fairway":
         raise Refused("this is not a join token: one begins with 'fairway-'; `fairway host token create` makes one")
-    if (kind := tickets.kind_of(text)) not in _ROLE_WORDS and kind in tickets.KIND_ADVICE:
+    if (kind := tickets.kind_of(text)) not in _ROLES_BY_NAME and kind in tickets.KIND_ADVICE:
         raise Refused(f"hosts need a token from `fairway host token create`; {tickets.KIND_ADVICE[kind]}")
-    if len(parts) != 5 or parts[1] not in _ROLE_WORDS:
+    if len(parts) != 5 or parts[1] not in _ROLES_BY_NAME:
         raise Refused("the join token is not complete: it reads fairway-(voter|worker)-ID-SECRET-CA; copy all of it")
     _, role, token_id, secret_text, fingerprint_text = parts
     try:
@@ -77,7 +77,7 @@ def parse(text: str) -> ParsedToken:
     whole = len(secret) == SECRET_BYTES and len(ca_sha256) == _FINGERPRINT_BYTES
     if not whole or re.fullmatch(f"[{ALPHABET}]{{{LENGTH}}}", token_id) is None:
         raise Refused("the join token was cut short or has a typing mistake in it; copy all of it")
-    return ParsedToken(_ROLE_WORDS[role], token_id, secret, ca_sha256)
+    return ParsedToken(_ROLES_BY_NAME[role], token_id, secret, ca_sha256)
 
 
 def is_usable(token: objects.JoinToken, now_unix_ms: int) -> bool:

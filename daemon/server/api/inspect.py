@@ -14,7 +14,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.schema import kind_of_table, without_secrets
 from raft.store import Store
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 from spec.volumes.trash import is_listed
 
 Finder = Callable[[Store, str], Iterable[Message]]
@@ -23,9 +23,9 @@ Finder = Callable[[Store, str], Iterable[Message]]
 def inspect(store: Store, request: control.InspectRequest) -> control.InspectReply:
     """Returns the objects of a kind that match the name. An empty name matches all, unless the kind has its own
     finder. Raises Refused if the name or the kind is unknown."""
-    row = WORDS.get(request.kind)
+    row = STORED_BY_NAME.get(request.kind)
     if row is None:
-        raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(WORDS))}")
+        raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(STORED_BY_NAME))}")
     find = _FINDERS.get(row.word)
     found = list(find(store, request.name) if find is not None else _named(store, row.plural, request.name))
     if not found and (request.name or find is not None):

@@ -10,7 +10,7 @@ from daemon.state.storage_changes import change_storage, conversion_obstacle, is
 from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
-from spec.volumes.storage import IMAGE, LOCAL, full_name, kind_words, settled, standalone_problems, volume_and_slots
+from spec.volumes.storage import IMAGE, LOCAL, format_driver, full_name, settled, standalone_problems, volume_and_slots
 from spec.volumes.trash import in_trash, listed_snapshots
 
 
@@ -40,7 +40,7 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
 
 def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node]) -> str:
     if not is_convertible(volume.storage) or not is_convertible(asked):
-        kinds = f"{kind_words(volume.storage)} to {kind_words(asked)}"
+        kinds = f"{format_driver(volume.storage)} to {format_driver(asked)}"
         return f"only the drivers {LOCAL} and {IMAGE} can, not {kinds}; export its data and import them"
     if volume.copies:
         return "it has copies; deploy it without `copies` first, and wait until they are removed"

@@ -15,7 +15,7 @@ from proto.backup_policy_pb2 import BackupPolicy
 from proto.objects_pb2 import Service, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import check_policy, retention_words
+from spec.volumes.backups import check_policy, format_retention
 from spec.volumes.storage import Can, capabilities, full_name, volume_and_slots
 
 
@@ -69,8 +69,8 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
 
 
 def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
-    known, was = before.backup_status.known, retention_words(before.backup.keep) or "all"
-    change = f"volume {before.meta.name} keeps fewer backups ({was} -> {retention_words(policy.keep)})"
+    known, was = before.backup_status.known, format_retention(before.backup.keep) or "all"
+    change = f"volume {before.meta.name} keeps fewer backups ({was} -> {format_retention(policy.keep)})"
     if before.backup.cron != policy.cron:
         change += " and has another schedule"
     going = expired(known, policy, now_unix_ms)

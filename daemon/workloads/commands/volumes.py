@@ -35,11 +35,11 @@ from spec.volumes.storage import (
     Can,
     capabilities,
     fails_over,
+    format_driver,
+    format_state,
     full_name,
-    kind_words,
     lag_ms,
     snapshot_id,
-    state_words,
 )
 from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 
@@ -142,7 +142,7 @@ def _check_open(draft: Draft, volume: Volume) -> Node:
     if node is None or node.state != objects.NODE_STATE_READY:
         raise _refusal(volume, "is on a host that does not answer")
     if volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move") or volume.HasField("restore"):
-        raise _refusal(volume, f"is not ready: {state_words(volume)}")
+        raise _refusal(volume, f"is not ready: {format_state(volume)}")
     return node
 
 
@@ -301,7 +301,7 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     """Yields lines that say where a volume is, what it waits for, and which hosts could take it. Raises Refused."""
     volume, draft, nodes = find_volume(store, text), Draft(store, now_unix_ms, str), _nodes(store)
     names = {node_id: node.meta.name for node_id, node in nodes.items()}
-    yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
+    yield f"{full_name(volume)}: {format_driver(volume.storage)}; {format_state(volume) or 'ready'}"
     if is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
     yield from (f"Next step: {each.advice}." for each in volume.problems if each.kind in ("went-back", "started-anew"))

@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.view import unfiltered
 from spec.http.files import all_files
-from spec.volumes.mounts import FILE_WORDS
+from spec.volumes.mounts import FILE_KIND_NAMES
 
 
 def check_preview(store: Store, app: control.AppSpec) -> None:
@@ -86,9 +86,9 @@ def _of_files(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
     own = {(file.kind, file.name) for file in app.files}
     for mount in all_files(spec):
         if (mount.kind, mount.name) not in own:
-            yield f"uses the external {FILE_WORDS[mount.kind]} {mount.name}"
+            yield f"uses the external {FILE_KIND_NAMES[mount.kind]} {mount.name}"
         elif not mount.name.startswith(f"{app.name}_"):
-            yield f"uses the {FILE_WORDS[mount.kind]} {mount.name}, which has a fixed name"
+            yield f"uses the {FILE_KIND_NAMES[mount.kind]} {mount.name}, which has a fixed name"
 
 
 def _of_routes(spec: objects.ServiceSpec, taken: set[str]) -> Iterator[str]:

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from cli.commands.show import budget_words
+from cli.commands.show import format_budget
 from cli.compose.problems import ComposeRefused
 from proto import objects_pb2
 from tests.cli.compose.placing import parse
@@ -45,6 +45,6 @@ def test_anything_else_is_refused(text: str, said: str) -> None:
 
 
 def test_show_says_it_as_the_file_does() -> None:
-    assert budget_words(Budget(unavailable_max=0)) == "max_unavailable 0"
-    assert budget_words(Budget(available_min_millionths=125_000)) == "min_available 12.5%"
-    assert budget_words(Budget()) == ""
+    assert format_budget(Budget(unavailable_max=0)) == "max_unavailable 0"
+    assert format_budget(Budget(available_min_millionths=125_000)) == "min_available 12.5%"
+    assert format_budget(Budget()) == ""

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from cli.commands.show import precedence_words
+from cli.commands.show import format_precedence
 from cli.compose.problems import ComposeRefused
 from proto import objects_pb2
 from tests.cli.compose.placing import parse
@@ -19,9 +19,9 @@ def test_what_they_say_and_that_saying_the_usual_says_nothing() -> None:
 
 
 def test_show_says_what_is_not_the_usual() -> None:
-    assert precedence_words(objects_pb2.Precedence()) == ""
+    assert format_precedence(objects_pb2.Precedence()) == ""
     said = objects_pb2.Precedence(priority=5, never_preempts=True, group="ring")
-    assert precedence_words(said) == "5, stops no others, group ring"
+    assert format_precedence(said) == "5, stops no others, group ring"
 
 
 @pytest.mark.parametrize(

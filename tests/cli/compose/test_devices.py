@@ -9,14 +9,14 @@ import pytest
 
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
-from proto.rules.device_rules import request_words
+from proto.rules.device_rules import format_device_request
 from tests.cli.compose.parsing import service
 
 RESERVED = "deploy: {resources: {reservations: {devices: [%s]}}}"
 
 
 def asked(lines: str) -> list[str]:
-    return [request_words(each) for each in service(lines).resources.devices]
+    return [format_device_request(each) for each in service(lines).resources.devices]
 
 
 @pytest.mark.parametrize(

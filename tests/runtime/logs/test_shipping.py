@@ -168,7 +168,7 @@ def test_what_a_datagram_does_not_hold_goes_as_a_file(tmp_path: Path, monkeypatc
 
     path = str(tmp_path / "journal")
     monkeypatch.setattr(log_receivers, "JOURNAL_SOCKET", path)
-    words = dict.fromkeys(log_receivers.TAG_WORDS, "x")
+    words = dict.fromkeys(log_receivers.TAG_FIELDS, "x")
     line = LogLine(unix_ns=1, text=b"first\n" + b"y" * 1_000_000)
     with datagram_server(path) as (_, received):
 

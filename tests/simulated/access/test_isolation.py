@@ -19,7 +19,7 @@ from proto.maintenance_pb2 import MaintenanceSchedule
 from proto.packages_pb2 import Signer
 from proto.rules.callers import Scope
 from raft.schema import KINDS, Owner
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 from tests.simulated.access.accounts import add_account, grant, put
 from tests.simulated.access.examples import APP, METHODS, Answer, ask, examples, grants_for, populate, stop_at_the_hosts
 from tests.simulated.world.cluster import Cluster
@@ -134,7 +134,9 @@ class Requests:
     def _value(self, field: FieldDescriptor) -> Any:
         choose = self._random.choice
         if field.type == FieldDescriptor.TYPE_STRING:
-            return choose(choose((NAMES.split(), self._words, sorted(WORDS) if field.name == "kind" else self._words)))
+            return choose(
+                choose((NAMES.split(), self._words, sorted(STORED_BY_NAME) if field.name == "kind" else self._words))
+            )
         if field.type == FieldDescriptor.TYPE_BYTES:
             return b"text"
         if field.enum_type is not None:

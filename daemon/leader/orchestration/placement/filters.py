@@ -26,7 +26,7 @@ from daemon.state.tenants import host_refusal, name_for
 from net.features import HOST_NETWORK, SCTP
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import RUNC, UNCONFINED
-from proto.rules.device_rules import request_words
+from proto.rules.device_rules import format_device_request
 from runtime.features import APPARMOR, USER_NAMESPACES
 from spec.formatting import bytes_text, cpu_text, names_text
 
@@ -297,7 +297,7 @@ def _lacking(hosts: Hosts, requests: Requests) -> Flags:
 
 
 def _asked(requests: Requests) -> str:
-    return " and ".join(dict.fromkeys(request_words(request) for request in requests))
+    return " and ".join(dict.fromkeys(format_device_request(request) for request in requests))
 
 
 def _with_holders(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:

@@ -19,7 +19,7 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Node, Task, Volume
 from proto.storage_pb2 import VolumeFind
 from spec.formatting import names_text
-from spec.volumes.storage import full_name, kind_words
+from spec.volumes.storage import format_driver, full_name
 from spec.volumes.trash import in_trash
 
 
@@ -80,7 +80,7 @@ def take_found(draft: Draft, volume: Volume, node: Node) -> None:
         volume.node_id = node.meta.id
         return
     if find.HasField("storage"):
-        if kind_words(find.storage) != kind_words(volume.storage):  # it was converted
+        if format_driver(find.storage) != format_driver(volume.storage):  # it was converted
             volume.storage.CopyFrom(find.storage)
             for name in ("copies", "snapshots", "replaced", "conversion"):
                 volume.ClearField(name)

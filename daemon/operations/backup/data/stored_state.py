@@ -43,7 +43,7 @@ from proto.process import clock
 from runtime.errors import RuntimeFailure
 from runtime.images.store import ImageStore
 from spec.formatting import names_text
-from spec.volumes.backups import IMAGE, STATE, unreadable_words
+from spec.volumes.backups import IMAGE, STATE, describe_unreadable
 from storage.restic.process import ResticFailure, Write
 from storage.restic.repository import Repository
 
@@ -153,7 +153,7 @@ class StoredState:
             )
             states = ahead
         if unreadable := await self._repository.unreadable_snapshots():
-            self.warnings.append(f"Check that your latest changes are there: {unreadable_words(unreadable)}.")
+            self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable)}.")
         stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}
         self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
         hosts = await derived_access(self._open, request.source, await self._repository.identify())

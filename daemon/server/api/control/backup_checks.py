@@ -18,7 +18,7 @@ from daemon.state.tenants import name_in_cluster
 from proto.data_backups_pb2 import VerifyBackupsReply, VerifyBackupsRequest
 from proto.objects_pb2 import Volume
 from raft.store import Store
-from spec.volumes.backups import restore_words
+from spec.volumes.backups import describe_restore
 
 
 class ControlBackupChecks:
@@ -70,5 +70,5 @@ async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
     if ended.id != run.id:
         reply.message = "the drill was cancelled"
     else:
-        reply.message, reply.failed = ended.result.error or restore_words(ended), bool(ended.result.error)
+        reply.message, reply.failed = ended.result.error or describe_restore(ended), bool(ended.result.error)
     return reply

@@ -36,7 +36,7 @@ from proto.rules.levels import RECOVERY_LEVEL
 from raft.schema import without_secrets
 from raft.view import unfiltered
 from spec.formatting import names_text
-from spec.volumes.backups import IMAGE, STATE, is_folder, unreadable_words
+from spec.volumes.backups import IMAGE, STATE, describe_unreadable, is_folder
 from spec.volumes.storage import full_name
 from storage.restic.process import ResticFailure
 
@@ -195,7 +195,7 @@ class ControlDataBackups:
                         unreadable[source] = await repository.unreadable_snapshots()
                 started = await call.commit(lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
                 if ids := unreadable.get(wanted.snapshot.target):
-                    started.warnings.append(unreadable_words(ids))
+                    started.warnings.append(describe_unreadable(ids))
                 reply.runs.append(started)
             except Refused as refused:
                 if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:

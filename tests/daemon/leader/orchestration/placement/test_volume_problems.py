@@ -22,7 +22,7 @@ from proto.host_pb2 import TaskReport
 from proto.storage_pb2 import Storage
 from proto.webhooks_pb2 import Webhook
 from raft.transaction import TransactionBuilder
-from spec.volumes.storage import state_words
+from spec.volumes.storage import format_state
 from tests.daemon.cluster_model import GIB
 from tests.daemon.leader.orchestration.placement.volume_model import DOWN, READY, Model
 from tests.daemon.plans import transaction_of
@@ -71,7 +71,7 @@ def test_sound_volumes_have_no_problem_from_their_creation_through_a_move():
     model.run(30)
     model.change(move=model.name_of(model.volume().copies[0].node_id))
     model.run(30)
-    assert (model.findings(), model.sent(), state_words(model.volume())) == ([], [], "")
+    assert (model.findings(), model.sent(), format_state(model.volume())) == ([], [], "")
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_a_problem_is_named_everywhere_and_has_one_event_at_each_end(fault, word
     set_fault(True)
     (finding,) = model.findings()
     assert finding.startswith("volume shop/data.1: ") and words in finding
-    assert words in state_words(model.volume()) and words in next(explain(model.store, "data.1", model.now_unix_ms))
+    assert words in format_state(model.volume()) and words in next(explain(model.store, "data.1", model.now_unix_ms))
     written = list(model.volume().problems)
     model.elect()
     model.run(15)
