@@ -91,7 +91,7 @@ class _Bench:
             "vip": (self._vips[service], PORT),
             "haproxy": self._proxies[service],
         }
-        words = [f"{path}={places[path][0]}:{places[path][1]}" for path in paths]
+        arguments = [f"{path}={places[path][0]}:{places[path][1]}" for path in paths]
         # A round trip between two cores takes twice as long as on one, on any path, and the scheduler switches between
         # both cases. Pinning to one core shows the path's own cost best.
         cores = sorted(os.sched_getaffinity(0))[: None if name == "throughput" else 1]
@@ -99,7 +99,7 @@ class _Bench:
             with contextlib.suppress(ProcessLookupError):
                 os.sched_setaffinity(int(thread.name), cores)
         pinned = ["taskset", "--cpu-list", ",".join(map(str, cores))]
-        printed = output_of([*pinned, *self._within("client", name, str(seconds), *words)], f"{name} of {service}")
+        printed = output_of([*pinned, *self._within("client", name, str(seconds), *arguments)], f"{name} of {service}")
         result: dict[str, dict[str, float]] = json.loads(printed)
         return result
 
@@ -108,8 +108,8 @@ class _Bench:
         pid = self._lab.process_ids(host)["fairwayd"]
         return f"/proc/{pid}/root/run/fairway/netns/{task_id}"
 
-    def _within(self, service: str, *words: str) -> list[str]:
-        program = [sys.executable, "-m", "bench.balance_peer", *words]
+    def _within(self, service: str, *arguments: str) -> list[str]:
+        program = [sys.executable, "-m", "bench.balance_peer", *arguments]
         return ["nsenter", f"--net={self._networks[service]}", *program]
 
     @contextlib.contextmanager

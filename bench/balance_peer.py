@@ -154,15 +154,15 @@ def connections(places: dict[str, Place], seconds: float) -> dict[str, dict[str,
 MEASURES = {"latency": latency, "throughput": throughput, "connections": connections}
 
 
-def main(words: list[str]) -> None:
-    if words[0] == "server":
-        serve(int(words[1]))
+def main(arguments: list[str]) -> None:
+    if arguments[0] == "server":
+        serve(int(arguments[1]))
     places = {}
-    for word in words[2:]:
+    for word in arguments[2:]:
         name, _, place = word.partition("=")
         address, _, port = place.rpartition(":")
         places[name] = (address, int(port))
-    print(json.dumps(MEASURES[words[0]](places, float(words[1]))))
+    print(json.dumps(MEASURES[arguments[0]](places, float(arguments[1]))))
 
 
 if __name__ == "__main__":

@@ -114,8 +114,8 @@ def _report(costs: Mapping[tuple[str, str], Cost]) -> Report:
             both = (costs.get((side, moment)) for side in ("fairway", "swarm"))
             ours, theirs = ([getattr(cost, field)] if cost else [] for cost in both)
             met = ours[0] < theirs[0] if bar and ours and theirs else None
-            words = f"{TASK_COUNT} tasks {moment}, {what}"
+            label = f"{TASK_COUNT} tasks {moment}, {what}"
             ratio = quotient(theirs, ours)
-            report.rows.append(Row(words, unit, ours, "docker", theirs, "docker / fairway", ratio, bar, met))
+            report.rows.append(Row(label, unit, ours, "docker", theirs, "docker / fairway", ratio, bar, met))
     report.notes.append("Docker: dockerd and its containerd, a service of a swarm of one node, json-file logs.")
     return report

@@ -119,13 +119,13 @@ def _report(
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", quotient(swarm, ours)))
     for count in COUNTS[1:]:
         limit = [count / seconds for seconds in since_return.get(("runc", count), []) if seconds]
-        for times, words in ((since_return, "since the command returned"), (since_start, "the command included")):
+        for times, label in ((since_return, "since the command returned"), (since_start, "the command included")):
             ours = [count / seconds for seconds in times.get(("fairway", count), []) if seconds]
             ratio = quotient(ours, limit)
             bar = f"at least {LIMIT_SHARE_MIN:g}" if count == BAR_AT and times is since_return else ""
             met = ratio >= LIMIT_SHARE_MIN if bar and ratio is not None else None
             name = "fairway / runc"
-            report.rows.append(Row(f"{count} tasks, {words}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
+            report.rows.append(Row(f"{count} tasks, {label}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
     if ours := since_return.get((CRUN, BAR_AT), []):
         for peer, ratio_min in (("swarm", SWARM_RATIOS_MIN[BAR_AT]), ("runc", LIMIT_SHARE_MIN)):
             ratio = quotient(theirs := since_return.get((peer, BAR_AT), []), ours)

@@ -93,9 +93,9 @@ def _ask(wire: Wire, questions: Path, options: list[str]) -> Load:
     with ExitStack() as stack:
         clients: list[tuple[subprocess.Popen[bytes], IO[str]]] = []
         for address in CLIENTS:
-            words = ["nsenter", f"--net={wire.client}", *program, "-a", address, *(["-v"] if not clients else [])]
+            arguments = ["nsenter", f"--net={wire.client}", *program, "-a", address, *(["-v"] if not clients else [])]
             output = stack.enter_context(tempfile.TemporaryFile("w+"))
-            client = subprocess.Popen(words, env=environment, stdout=output, stderr=subprocess.STDOUT)
+            client = subprocess.Popen(arguments, env=environment, stdout=output, stderr=subprocess.STDOUT)
             stack.callback(client.kill)
             clients.append((client, output))
         for client, said in clients:

@@ -67,7 +67,7 @@ class Server:
         """Returns the wake-up delays that Fairway's server has logged for another thread since the last call."""
         lines = [line.split() for line in self._log.read_text().splitlines() if line.startswith("late ")]
         fresh, self._said = lines[self._said :], len(lines)
-        return [float(words[1]) for words in fresh]
+        return [float(fields[1]) for fields in fresh]
 
 
 @contextlib.contextmanager
@@ -165,7 +165,7 @@ def _answers(wire: Wire) -> bool:
 
 
 def _run(namespace: Path, command: str) -> None:
-    words: Sequence[str] = ["nsenter", f"--net={namespace}", "sh", "-ec", command]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=READY_SECONDS_MAX, check=False)
+    arguments: Sequence[str] = ["nsenter", f"--net={namespace}", "sh", "-ec", command]
+    done = subprocess.run(arguments, capture_output=True, text=True, timeout=READY_SECONDS_MAX, check=False)
     if done.returncode != 0:
         raise LabError(f"`{command}` failed: {done.stderr.strip()}")

@@ -109,8 +109,8 @@ class Dockerd:
         deadline = time.monotonic() + START_SECONDS_MAX
         while not self._answers():
             if self._process.poll() is not None or time.monotonic() > deadline:
-                words = (self.folder / "log").read_text(errors="replace")[-2000:]
-                raise LabError(f"dockerd does not answer: {words}")
+                log_tail = (self.folder / "log").read_text(errors="replace")[-2000:]
+                raise LabError(f"dockerd does not answer: {log_tail}")
             time.sleep(POLL_SECONDS)
 
     def _answers(self) -> bool:
@@ -149,10 +149,10 @@ class Dockerd:
             connection.close()
         return body if plain else json.loads(body)
 
-    def docker(self, *words: str) -> str:
+    def docker(self, *arguments: str) -> str:
         """Runs Docker's command line. Raises LabError with its output if it fails."""
-        argv = [str(self._tree / "usr/bin/docker"), *words]
-        return output_of(argv, f"`docker {' '.join(words)}`", self.environment)
+        argv = [str(self._tree / "usr/bin/docker"), *arguments]
+        return output_of(argv, f"`docker {' '.join(arguments)}`", self.environment)
 
     def reboot(self) -> None:
         """Cuts the power, and restarts the host without its network links."""

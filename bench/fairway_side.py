@@ -69,12 +69,12 @@ class FairwaySide:
         if self._lab is not None:
             self._lab.down()
 
-    def fairway(self, *words: str) -> str:
+    def fairway(self, *arguments: str) -> str:
         """Runs the command line against the host. Raises LabError with its output if it fails."""
         assert self._lab is not None
         return output_of(
-            [str(program_folder() / "fairway"), *words],
-            f"`fairway {' '.join(words)}`",
+            [str(program_folder() / "fairway"), *arguments],
+            f"`fairway {' '.join(arguments)}`",
             {**os.environ, "FAIRWAY_SOCKET": str(self._lab.socket("host-1"))},
         )
 
@@ -92,9 +92,9 @@ class FairwaySide:
     def create(self, name: str, count: int, command: list[str], runtime: str = "") -> None:
         """Deploys an app of one service with `--detach`, which returns as soon as it is accepted."""
         file = Path(self._folder.name) / f"{name}.yaml"
-        words = ", ".join(f'"{word}"' for word in command)
+        arguments = ", ".join(f'"{word}"' for word in command)
         file.write_text(
-            f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{words}]\n"
+            f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{arguments}]\n"
             f"    stop_grace_period: 0s\n    deploy:\n      replicas: {count}\n"
             + (f"    runtime: {runtime}\n" if runtime else "")
         )
@@ -103,9 +103,9 @@ class FairwaySide:
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
         """Deploys like `create`, with `round` in the tasks' environment and the given update settings."""
         file = Path(self._folder.name) / f"{name}.yaml"
-        words = ", ".join(f'"{word}"' for word in command)
+        arguments = ", ".join(f'"{word}"' for word in command)
         file.write_text(
-            f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{words}]\n"
+            f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{arguments}]\n"
             f"    stop_grace_period: 0s\n    environment: {{ROUND: {round}}}\n    deploy:\n      replicas: {count}\n"
             f"      update_config: {{parallelism: {parallelism}, order: {order}}}\n"
         )

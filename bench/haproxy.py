@@ -57,9 +57,9 @@ class HaProxy:
         deadline = time.monotonic() + READY_SECONDS_MAX
         while f":{self._port} " not in self._listening(pid):
             if self._process.poll() is not None or time.monotonic() > deadline:
-                words = (self._folder / "log").read_text().strip()[-500:]
+                log_tail = (self._folder / "log").read_text().strip()[-500:]
                 self._stop()
-                raise LabError(f"haproxy did not start: {words}")
+                raise LabError(f"haproxy did not start: {log_tail}")
             time.sleep(0.05)
         return self
 

@@ -129,9 +129,11 @@ def run(lab: Lab, tasks: int, rate: int, seconds: int, kills: int) -> tuple[Foun
         fairway(socket, "rm", app)
 
 
-def fairway(socket: str, *words: str) -> str:
+def fairway(socket: str, *arguments: str) -> str:
     return output_of(
-        [str(program_folder() / "fairway"), *words], f"`fairway {words[0]}`", {**os.environ, "FAIRWAY_SOCKET": socket}
+        [str(program_folder() / "fairway"), *arguments],
+        f"`fairway {arguments[0]}`",
+        {**os.environ, "FAIRWAY_SOCKET": socket},
     )
 
 

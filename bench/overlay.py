@@ -112,8 +112,8 @@ def _iperf() -> list[str]:
     return ["env", f"LD_LIBRARY_PATH={':'.join(map(str, library_folders(tree)))}", str(tree / "usr/bin/iperf3")]
 
 
-def _peer(*words: str) -> list[str]:
-    return [sys.executable, str(Path(__file__).with_name("overlay_peer.py")), *words]
+def _peer(*arguments: str) -> list[str]:
+    return [sys.executable, str(Path(__file__).with_name("overlay_peer.py")), *arguments]
 
 
 def _serve(lab: Lab, end: End) -> None:

@@ -80,9 +80,9 @@ class _Regions:
         stack.enter_context(_serving(self.namespace("us"), TCP_PORT, "us"))
         self.caller = self.namespace("eu", "web")
 
-    def fairway(self, region: str, *words: str) -> str:
+    def fairway(self, region: str, *arguments: str) -> str:
         environment = {**os.environ, "FAIRWAY_SOCKET": str(self.lab.socket(HOSTS[region]))}
-        return output_of([str(program_folder() / "fairway"), *words], f"`fairway {words[0]}`", environment)
+        return output_of([str(program_folder() / "fairway"), *arguments], f"`fairway {arguments[0]}`", environment)
 
     def namespace(self, region: str, service: str = "") -> Path:
         """Returns the network namespace of the service's task or, without a service, of the host."""

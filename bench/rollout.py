@@ -83,13 +83,13 @@ def _report(
 ) -> Report:
     title = f"A rolling update of {REPLICAS} tasks, {PARALLELISM} at a time, one host, medians of {RUNS} runs"
     report = Report("rollout", title)
-    for words, times in (("since the command returned", since_return), ("the command included", since_start)):
+    for label, times in (("since the command returned", since_return), ("the command included", since_start)):
         for what_order, our_order, swarm_order, barred in COMPARISONS:
             ours, swarm = times.get(("fairway", our_order), []), times.get(("swarm", swarm_order), [])
             ratio = quotient(swarm, ours)
             bar = f"at least {SWARM_RATIO_MIN:g}" if barred and times is since_return else ""
             met = ratio >= SWARM_RATIO_MIN if bar and ratio is not None else None
-            what = f"{what_order}, {words}"
+            what = f"{what_order}, {label}"
             report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))
     report.notes.append(
         "Until all tasks of the new version run and none of the old. Swarm: Debian's docker.io, single node,\n"

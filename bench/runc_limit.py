@@ -33,8 +33,8 @@ def start_seconds(root: RootFilesystem, count: int, command: list[str], at_a_tim
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _runc(folder: Path, *words: str) -> list[str]:
-    return ["runc", "--root", str(folder / "state"), *words]
+def _runc(folder: Path, *arguments: str) -> list[str]:
+    return ["runc", "--root", str(folder / "state"), *arguments]
 
 
 def _bundle(folder: Path, number: int, command: list[str]) -> Path:

@@ -97,9 +97,9 @@ class _Tenants:
     def _token(self, name: str, *options: str) -> str:
         return self._side.fairway("auth", "token", "create", name, *options, "-q").strip()
 
-    def _command(self, token: str, tenant: str, *words: str) -> list[str]:
+    def _command(self, token: str, tenant: str, *arguments: str) -> list[str]:
         variables = {"FAIRWAY_TOKEN": token, "FAIRWAY_TENANT": tenant, "FAIRWAY_CONFIG": str(self._folder / "config")}
-        return self._side.lab.command_in(self._client, words, variables)
+        return self._side.lab.command_in(self._client, arguments, variables)
 
     def _file(self, name: str, command: str) -> str:
         file = self._folder / f"{name}.yaml"

@@ -163,10 +163,10 @@ def ports(switch: ProcessMark) -> dict[str, str]:
     listing = output(switch, ["ip", "-o", "link", "show", "type", "veth"])
     found: dict[str, str] = {}
     for line in listing.splitlines():
-        words = line.split()
-        name = words[1].rstrip(":").partition("@")[0]
-        if "master" in words:  # the uplinks of sites are on no bridge
-            found[name] = words[words.index("master") + 1]
+        fields = line.split()
+        name = fields[1].rstrip(":").partition("@")[0]
+        if "master" in fields:  # the uplinks of sites are on no bridge
+            found[name] = fields[fields.index("master") + 1]
     return found
 
 

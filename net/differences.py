@@ -38,8 +38,8 @@ class Difference(str):
     __slots__ = ("kind",)
     kind: str
 
-    def __new__(cls, kind: str, words: str) -> Difference:
-        found = super().__new__(cls, words)
+    def __new__(cls, kind: str, message: str) -> Difference:
+        found = super().__new__(cls, message)
         found.kind = kind
         return found
 
@@ -47,8 +47,8 @@ class Difference(str):
         return self.kind, str(self)
 
 
-def of_kind(kind: str, words: Iterable[str]) -> list[str]:
-    return [Difference(kind, text) for text in words]
+def of_kind(kind: str, differences: Iterable[str]) -> list[str]:
+    return [Difference(kind, text) for text in differences]
 
 
 def counted(found: Iterable[str], before: Mapping[str, int]) -> dict[str, int]:

@@ -69,9 +69,9 @@ def _later_transaction(content: bytes, frames: range, salts: tuple[int, int]) ->
     return False
 
 
-def _checksum(content: bytes, words: str, start: tuple[int, int]) -> tuple[int, int]:
+def _checksum(content: bytes, word_format: str, start: tuple[int, int]) -> tuple[int, int]:
     first, second = start
-    for even, odd in struct.iter_unpack(f"{words}2I", content):
+    for even, odd in struct.iter_unpack(f"{word_format}2I", content):
         first = (first + even + second) & _WORDS_MASK
         second = (second + odd + first) & _WORDS_MASK
     return first, second

@@ -60,7 +60,7 @@ _BALANCE = Table(
 
 class _Balance(Part):
     def check(self, value: Any, at: KeyPath) -> None:
-        policy = Choice(POLICIES).words(value.policy)
+        policy = Choice(POLICIES).format_value(value.policy)
         if policy == "weighted" and not value.weights:
             at.refuse("has policy weighted and no weights")
         if policy != "weighted" and value.weights:
@@ -74,7 +74,7 @@ class _Balance(Part):
         return [f"{label} {was} -> {now}" if was != now else "weights of balancing changed"]
 
     def _shown(self, value: Any) -> str:
-        return Choice(POLICIES).words(value.policy) + (", local first" if value.local_first else "")
+        return Choice(POLICIES).format_value(value.policy) + (", local first" if value.local_first else "")
 
 
 def _selector(value: Any, selector: Any, at: KeyPath) -> None:

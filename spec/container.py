@@ -409,7 +409,7 @@ RUNNING = (
     Field(
         "stop_grace_period",
         "container.stop_grace_ms",
-        Own(_grace, words=formatting.duration_text, schema=Duration.schema),
+        Own(_grace, formatter=formatting.duration_text, schema=Duration.schema),
         "Time from the stop signal to SIGKILL",
         label="stop grace",
     ),
@@ -426,7 +426,7 @@ RIGHTS = (
         "container.no_new_privileges",
         Own(
             _security_opt,
-            words=yes_or_no,
+            formatter=yes_or_no,
             schema={"type": "array", "items": {"type": "string"}},
             none="no",
         ),
@@ -456,7 +456,7 @@ RIGHTS = (
     Field(
         "userns_mode",
         "container.isolation.user_namespace",
-        Own(_user_namespace, words=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Own(_user_namespace, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
         "`host`, or `private` for a [user namespace](compose.md#user-namespaces): root in the container has no "
         "rights on the host",
         label="user namespace",
@@ -465,13 +465,13 @@ RIGHTS = (
     Field(
         "runtime",
         "container.isolation.runtime",
-        Own(_runtime, lambda value, at: _rule(runtime_problem, value, at), words=str, none=RUNC),
+        Own(_runtime, lambda value, at: _rule(runtime_problem, value, at), formatter=str, none=RUNC),
         "`runc` (default), or another runtime from the hosts' [configuration](configuration.md), such as `crun`",
     ),
     Field(
         "cgroup",
         "container.host_cgroups",
-        Own(_cgroup, words=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Own(_cgroup, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
         "`private` (the default); `host`: it sees the control groups of its host. Needs the same "
         "[permission](permissions.md) as `pid: host`",
         label="control groups of the host",
@@ -519,7 +519,7 @@ KERNEL = (
     Field(
         "cpuset",
         "container.shares.cpus",
-        Own(_cpuset, lambda value, at: _rule(cores_problem, value, at), words=str),
+        Own(_cpuset, lambda value, at: _rule(cores_problem, value, at), formatter=str),
         "CPU cores, such as `0-3,6`. Add a constraint if not all hosts have them",
         label="cores",
     ),
@@ -529,7 +529,7 @@ KERNEL = (
         Own(
             _cpu_shares,
             lambda value, at: Integer(CPU_SHARES_MIN, CPU_SHARES_MAX).check(value, at),
-            words=str,
+            formatter=str,
             schema=Integer.schema,
         ),
         "As in Docker",
@@ -540,7 +540,7 @@ KERNEL = (
     Field(
         "memswap_limit",
         "container.shares.swap_bytes",
-        Own(lambda value, container, at: None, _check_swap, words=_format_swap, schema=Size.schema),
+        Own(lambda value, container, at: None, _check_swap, formatter=_format_swap, schema=Size.schema),
         "As in Docker, but tasks with a memory limit do not swap by default",
         label="swap",
     ),

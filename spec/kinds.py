@@ -60,7 +60,7 @@ class Kind:
         if self.rule is not None and (problem := self.rule(value)):
             at.refuse(problem)
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return shortened(str(value))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
@@ -68,7 +68,7 @@ class Kind:
         return [f"{label} {self._or_none(old)} -> {self._or_none(new)}"]
 
     def _or_none(self, value: Any) -> str:
-        return "none" if value is None else self.words(value)
+        return "none" if value is None else self.format_value(value)
 
 
 class Text(Kind):
@@ -115,11 +115,11 @@ class Flag(Kind):
             raise ValueError(f"{value!r} is neither true nor false")
         return found
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return yes_or_no(value)
 
     def _or_none(self, value: Any) -> str:
-        return self.words(bool(value))
+        return self.format_value(bool(value))
 
 
 class Amount(Kind):
@@ -148,8 +148,8 @@ class Amount(Kind):
 
     def _outside(self, value: int) -> str:
         if value < self._low:
-            return f"must be at least {self.words(self._low)}"
-        return f"must be at most {self.words(self._high)}" if value > self._high else ""
+            return f"must be at least {self.format_value(self._low)}"
+        return f"must be at most {self.format_value(self._high)}" if value > self._high else ""
 
 
 _INTEGER_SCHEMA: Schema = {"type": ["integer", "string"]}
@@ -183,7 +183,7 @@ class Duration(Amount):
     def number(self, text: str) -> int:
         return values.duration_ms(text) // self.unit_ms
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return formatting.duration_text(value * self.unit_ms)
 
 
@@ -205,7 +205,7 @@ class Size(Amount):
     def number(self, text: str) -> int:
         return values.size_bytes(text)
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return formatting.bytes_text(value)
 
 
@@ -225,7 +225,7 @@ class Scaled(Amount):
     def number(self, text: str) -> int:
         return self._number(text)
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return self._shown(value)
 
 
@@ -250,11 +250,11 @@ class Choice(Kind):
         if value not in self._shown:
             at.refuse(f"must be {one_of(self.choices)}")
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return self._shown.get(value, str(value))
 
     def _or_none(self, value: Any) -> str:
-        return self.words(0 if value is None else value)
+        return self.format_value(0 if value is None else value)
 
 
 class TextList(Kind):
@@ -287,11 +287,11 @@ class TextList(Kind):
         for index, item in enumerate(value):
             self._each.check(item, at[index])
 
-    def words(self, value: Any) -> str:
-        return shortened(", ".join(map(self._each.words, value)))
+    def format_value(self, value: Any) -> str:
+        return shortened(", ".join(map(self._each.format_value, value)))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, self._each.words) or [f"{label}: another order"]
+        return set_changes(label, old, new, self._each.format_value) or [f"{label}: another order"]
 
 
 _WORDS_SCHEMA: Schema = {"anyOf": [{"type": ["string", "null"]}, {"type": "array", "items": Kind.schema}]}
@@ -313,11 +313,11 @@ class Words(Kind):
         if any("\0" in word for word in value.values):
             at.refuse("contains a NUL character")
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return shortened(" ".join(value.values)) or '""'
 
     def _or_none(self, value: Any) -> str:
-        return "the image's" if value is None else self.words(value)
+        return "the image's" if value is None else self.format_value(value)
 
 
 _PAIRS_SCHEMA: Schema = {
@@ -368,7 +368,7 @@ class Pairs(Kind):
             ):
                 at[key].refuse(problem)
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return shortened(", ".join(f"{key}={value[key]}" for key in sorted(value)))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
@@ -397,7 +397,7 @@ class Own(Kind):
         self,
         fill: Callable[[Any, Any, KeyPath], None],
         check: Callable[[Any, KeyPath], None] | None = None,
-        words: Callable[[Any], str] | None = None,
+        formatter: Callable[[Any], str] | None = None,
         schema: Schema | None = None,
         none: str = "none",
     ) -> None:
@@ -408,7 +408,7 @@ class Own(Kind):
         super().__init__()
         self._fill = fill
         self._check = check
-        self._words = words
+        self._formatter = formatter
         self._none = none
         self.schema = schema if schema is not None else Kind.schema
 
@@ -419,14 +419,14 @@ class Own(Kind):
         if self._check is not None:
             self._check(value, at)
 
-    def words(self, value: Any) -> str:
-        return self._words(value) if self._words is not None else super().words(value)
+    def format_value(self, value: Any) -> str:
+        return self._formatter(value) if self._formatter is not None else super().format_value(value)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return super().changes(label, old, new) if self._words is not None else [f"{label} changed"]
+        return super().changes(label, old, new) if self._formatter is not None else [f"{label} changed"]
 
     def _or_none(self, value: Any) -> str:
-        return self._none if value is None else self.words(value)
+        return self._none if value is None else self.format_value(value)
 
 
 def ignored(why: str) -> Own:
@@ -500,7 +500,7 @@ def command(value: Any, at: KeyPath) -> list[str]:
     try:
         if isinstance(value, list):
             return [text_of(word) for word in value]
-        return values.words(text_of(value))
+        return values.split_command(text_of(value))
     except ValueError as error:
         at.refuse(str(error))
         return []

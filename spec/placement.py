@@ -328,7 +328,7 @@ PLACEMENT = (
     Field(
         "x-fairway.preempt",
         "precedence.never_preempts",
-        Own(_preempts, words=lambda value: yes_or_no(not value), schema=Flag.schema, none="yes"),
+        Own(_preempts, formatter=lambda value: yes_or_no(not value), schema=Flag.schema, none="yes"),
         "`false`: never stop tasks with a [lower priority](scheduling.md#priorities)",
         label="preempts",
         restarts=False,

@@ -27,7 +27,7 @@ class Cores(Amount):
     def number(self, text: str) -> int:
         return values.cpu_millis(text)
 
-    def words(self, value: Any) -> str:
+    def format_value(self, value: Any) -> str:
         return formatting.cpu_text(value)
 
 

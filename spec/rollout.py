@@ -58,7 +58,7 @@ class _Unset(Choice):
             super().check(value, at)
 
     def _or_none(self, value: Any) -> str:
-        return self.words(value) if value else "default"
+        return self.format_value(value) if value else "default"
 
 
 def _update_table(actions: dict[str, Any]) -> Table:

@@ -158,7 +158,7 @@ def _check_host_network(whole: Any, at: KeyPath) -> None:
 
 def _flag() -> Own:
     """Returns the kind for a flag that is set by another row with the same key."""
-    return Own(lambda value, spec, at: None, words=yes_or_no, none="no")
+    return Own(lambda value, spec, at: None, formatter=yes_or_no, none="no")
 
 
 _TEXT: Schema = {"type": "string"}

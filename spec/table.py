@@ -234,8 +234,8 @@ class Parts(Part):
         for index, item in enumerate(value):
             self.table.check(item, at[index])
 
-    def words(self, value: Any) -> str:
-        return ", ".join(map(self._shown, value)) if self._shown is not None else super().words(value)
+    def format_value(self, value: Any) -> str:
+        return ", ".join(map(self._shown, value)) if self._shown is not None else super().format_value(value)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         if self._shown is None:

@@ -90,7 +90,7 @@ def cpu_millis(text: str) -> int:
     return millis
 
 
-def words(text: str) -> list[str]:
+def split_command(text: str) -> list[str]:
     """Splits a command as a shell would, without expanding anything."""
     try:
         return shlex.split(text)

@@ -107,7 +107,7 @@ def _check(webhook: Webhook, at: KeyPath) -> None:
 
 
 def _misplaced(webhook: Webhook) -> Iterator[tuple[str, str]]:
-    word = TYPES.words(webhook.type)
+    word = TYPES.format_value(webhook.type)
     for field in WEBHOOK.fields:
         if field.key in _TYPES_WITH:
             given = getattr(webhook, field.target)

@@ -90,7 +90,7 @@ ZONES = (
     Field(
         "x-fairway.replicas_per_zone",
         "zones.counts",
-        Own(_fill_counts, words=counts_text, schema={"type": "object", "additionalProperties": Integer.schema}),
+        Own(_fill_counts, formatter=counts_text, schema={"type": "object", "additionalProperties": Integer.schema}),
         "Number of tasks [in each zone](sites.md#a-site-that-is-cut-off), such as `{home: 1, cloud: 2}`",
         restarts=False,
         rule=_check_counts,

@@ -62,7 +62,7 @@ class EtcdMembers:
         client = f"http://127.0.0.1:{self._client_ports[name]}"
         peer = f"http://127.0.0.1:{self._peer_ports[name]}"
         everybody = ",".join(f"{one}=http://127.0.0.1:{self._peer_ports[one]}" for one in NAMES)
-        words = {
+        settings = {
             "name": name,
             "data-dir": str(self._folder / name),
             "listen-client-urls": client,
@@ -76,7 +76,7 @@ class EtcdMembers:
             "log-level": "error",
             "logger": "zap",
         }
-        options = [word for key, value in words.items() for word in (f"--{key}", value)]
+        options = [word for key, value in settings.items() for word in (f"--{key}", value)]
         with (self._folder / f"{name}.log").open("ab") as log:
             self._processes[name] = subprocess.Popen(
                 [str(self._program), *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log
@@ -89,8 +89,8 @@ class EtcdMembers:
                 etcd_leader(self._client_ports[name])
             except EtcdError as error:
                 if time.monotonic() > deadline or self._processes[name].poll() is not None:
-                    words = (self._folder / f"{name}.log").read_text(errors="replace")[-1500:]
-                    raise LabError(f"etcd does not answer ({error}): {words}") from error
+                    log_tail = (self._folder / f"{name}.log").read_text(errors="replace")[-1500:]
+                    raise LabError(f"etcd does not answer ({error}): {log_tail}") from error
                 time.sleep(POLL_SECONDS)
             else:
                 return

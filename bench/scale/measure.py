@@ -131,10 +131,10 @@ def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
             )
     if size == TARGET_SIZES[0] and "restart" in figures and (base := report.figures.get(BASE_SIZE, {}).get("restart")):
         report.check(f"a restart, {size:,} hosts / {BASE_SIZE}", "", figures["restart"] / base, GROWTH_MAX)
-    for name, words in (("leader", "a change of leader"), ("starved", "a starved leader")):
+    for name, label in (("leader", "a change of leader"), ("starved", "a starved leader")):
         if name in wanted:
             replaced = costs[name].tasks_started if name in costs else None
-            report.check(f"replaced after {words}, {size:,} hosts", "tasks", replaced, 0)
+            report.check(f"replaced after {label}, {size:,} hosts", "tasks", replaced, 0)
     if "starved" in costs:
         report.notes.append(f"{size:,} hosts were back {costs['starved'].elapsed_s:.0f} s after the starvation ended.")
 
@@ -149,11 +149,11 @@ def _measure_services(report: ScaleReport, profiles: Path | None) -> None:
             rows.add_apps([SMALL_APP] * ((count - cluster.tasks) // len(SMALL_APP)))
             rows.idle()
             found.append((rows.restart().leader_s, rows.deploy(SMALL_APP).leader_s))
-    for words, few, many in zip(("a restart", "one more app"), *found, strict=True):
+    for label, few, many in zip(("a restart", "one more app"), *found, strict=True):
         report.check(
-            f"{words}, {MANY_SERVICES:,} services / {FEW_SERVICES}", "", many / few if few else None, GROWTH_MAX
+            f"{label}, {MANY_SERVICES:,} services / {FEW_SERVICES}", "", many / few if few else None, GROWTH_MAX
         )
-        report.notes.append(f"{words.capitalize()}: {few:.3f} s with {FEW_SERVICES} services, {many:.3f} s with more.")
+        report.notes.append(f"{label.capitalize()}: {few:.3f} s with {FEW_SERVICES} services, {many:.3f} s with more.")
 
 
 def _measure_worker(report: ScaleReport, hosts: int) -> None:

@@ -28,7 +28,7 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
     ]
     legend = [("● measured", MEASURED), ("○ target", TARGET), ("hosts from left to right;", "black")]
     legend.append(("both axes are logarithmic", "black"))
-    panels.append("".join(_text(LEFT, 70 + 20 * row, words, "start", ink) for row, (words, ink) in enumerate(legend)))
+    panels.append("".join(_text(LEFT, 70 + 20 * row, label, "start", ink) for row, (label, ink) in enumerate(legend)))
     width, height = COLUMNS * WIDTH, math.ceil(len(panels) / COLUMNS) * HEIGHT
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" style="font: 11px sans-serif">',
@@ -66,8 +66,8 @@ def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]
         yield _text(x(size) + 4, y(value) + (15 if below else -8), shown(value), ink=MEASURED)
 
 
-def _text(x: float, y: float, words: str, anchor: str = "middle", ink: str = "black") -> str:
-    return f'<text x="{x:g}" y="{y:g}" text-anchor="{anchor}" fill="{ink}">{words}</text>'
+def _text(x: float, y: float, label: str, anchor: str = "middle", ink: str = "black") -> str:
+    return f'<text x="{x:g}" y="{y:g}" text-anchor="{anchor}" fill="{ink}">{label}</text>'
 
 
 if __name__ == "__main__":

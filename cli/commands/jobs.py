@@ -132,7 +132,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _entrypoint(text: str | None) -> objects_pb2.StringList | None:
     try:
-        return None if text is None else objects_pb2.StringList(values=values.words(text))
+        return None if text is None else objects_pb2.StringList(values=values.split_command(text))
     except ValueError as error:
         raise CommandFailed("--entrypoint", str(error), EXIT_USAGE) from None
 

@@ -74,7 +74,7 @@ def ls(options: argparse.Namespace) -> int:
 def _cell(stored: Any, name: str, field: Field | None) -> str:
     value = getattr(stored, name)
     if field is not None:
-        return field.kind.words(value) if value or isinstance(field.kind, Choice) else "-"
+        return field.kind.format_value(value) if value or isinstance(field.kind, Choice) else "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
     return (str(value) if isinstance(value, str | int) else ", ".join(map(str, value))) or "-"

@@ -60,8 +60,8 @@ def update(options: argparse.Namespace) -> int:
     operation = f"set registry {options.registry}"
     for one, other in _OPPOSITES:
         if getattr(options, one) and getattr(options, other):
-            words = [f"--{name.replace('_', '-')}" for name in (one, other)]
-            raise CommandFailed(operation, f"{words[0]} and {words[1]} cannot be combined", EXIT_USAGE)
+            flags = [f"--{name.replace('_', '-')}" for name in (one, other)]
+            raise CommandFailed(operation, f"{flags[0]} and {flags[1]} cannot be combined", EXIT_USAGE)
     request = control_pb2.UpdateRegistryRequest(registry=options.registry)
     if options.insecure or options.secure:
         request.insecure = options.insecure

@@ -26,9 +26,9 @@ NEARLY_FULL_SHARE = 0.15
 def print_undo(trash_id: str, what: str = "The old data are") -> None:
     """Prints how to restore data from the trash. Uses standard error, because scripts parse standard output."""
     if trash_id:
-        words = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
+        message = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
         sys.stdout.flush()
-        print(with_tenant(words), file=sys.stderr)
+        print(with_tenant(message), file=sys.stderr)
 
 
 def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: str, volumes: Sequence[Volume]) -> None:

@@ -26,5 +26,5 @@ def send_test(options: argparse.Namespace) -> int:
     else:
         for result in results:  # a table would truncate the answer
             outcome = "delivered" if result.delivered else "FAILED"
-            print(f"{result.name} ({TYPES.words(result.type)}): {outcome}, {result.answer}")
+            print(f"{result.name} ({TYPES.format_value(result.type)}): {outcome}, {result.answer}")
     return EXIT_OK if all(result.delivered for result in results) else EXIT_FAILED

@@ -63,9 +63,9 @@ def documents(text: str, file: str) -> list[Document]:
         place = Place(file, mark.line + 1, mark.column + 1) if mark else Place(file, 1)
         if _is_tab_indented(text, place.line):
             raise YamlRefused(place, "this is not valid YAML: a tab cannot indent a line; use spaces") from error
-        words = [str(getattr(error, name, None) or "") for name in ("context", "problem")]
-        reason = ", ".join(word for word in words if word) or str(error).splitlines()[0]
-        hint = next((hint for words, hint in _CAUSES.items() if words in reason), "")
+        parts = [str(getattr(error, name, None) or "") for name in ("context", "problem")]
+        reason = ", ".join(word for word in parts if word) or str(error).splitlines()[0]
+        hint = next((hint for fragment, hint in _CAUSES.items() if fragment in reason), "")
         raise YamlRefused(place, f"this is not valid YAML: {hint or reason}") from error
     except ValueError as error:  # characters that YAML does not allow
         raise YamlRefused(Place(file, 1), f"this is not valid YAML: {error}") from error

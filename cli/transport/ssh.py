@@ -85,10 +85,10 @@ class Destination:
 
     def login(self, *, prompts: bool) -> list[str]:
         """Returns the ssh arguments that precede the remote command."""
-        words = [f"-o{option}" for option in (*_OPTIONS, *(() if prompts else ("BatchMode=yes",)))]
-        words += ["-l", self.user] if self.user else []
-        words += ["-p", str(self.port)] if self.port else []
-        return [*words, "--", self.host]
+        arguments = [f"-o{option}" for option in (*_OPTIONS, *(() if prompts else ("BatchMode=yes",)))]
+        arguments += ["-l", self.user] if self.user else []
+        arguments += ["-p", str(self.port)] if self.port else []
+        return [*arguments, "--", self.host]
 
     def shared_connection(self) -> ssh_sharing.SharedConnection | None:
         return ssh_sharing.shared_connection(self.login(prompts=False))

@@ -69,9 +69,9 @@ class Script:
         self._reports: list[tuple[str, str]] = []
         self._is_logged_in = False
         self._resources = contextlib.ExitStack()
-        words = ["sh", "-c", one_line(_AS_ROOT), "sh", one_line(script), "sh", *arguments]
+        argv = ["sh", "-c", one_line(_AS_ROOT), "sh", one_line(script), "sh", *arguments]
         try:
-            self._start(shlex.join(words), input_file)
+            self._start(shlex.join(argv), input_file)
             self._await_login()
         except BaseException as error:
             self.close()

@@ -188,7 +188,7 @@ def _refuse(rights: Rights, what: str, lacking: Sequence[Requirement]) -> None:
     if lacking:
         lines = [
             f"{rights.actor} may not {what}, since that would let them:",
-            *dict.fromkeys(f"  {ask.words}" for ask, _ in lacking),
+            *dict.fromkeys(f"  {ask.description}" for ask, _ in lacking),
             "an admin who trusts them with this runs:",
             *dict.fromkeys(f"  {ask.command(asker)}" for ask, asker in lacking),
         ]

@@ -124,9 +124,9 @@ def _hide(message: Any) -> None:
                 _hide(each)
 
 
-def _hide_arguments(words: Any) -> None:
-    shown = [word for word in words[:1] if _PROGRAM.fullmatch(word)]
-    words[:] = shown + [HIDDEN] * (len(words) > len(shown))
+def _hide_arguments(arguments: Any) -> None:
+    shown = [word for word in arguments[:1] if _PROGRAM.fullmatch(word)]
+    arguments[:] = shown + [HIDDEN] * (len(arguments) > len(shown))
 
 
 def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:

@@ -52,11 +52,11 @@ class CanaryHistory:
                 after.rollout.check_state, after.rollout.check_message = look.state, look.message
 
 
-def _roll_back(draft: Draft, service: objects.Service, words: str) -> None:
+def _roll_back(draft: Draft, service: objects.Service, message: str) -> None:
     """Asks for the rollback, which daemon/workloads/releases/reverts.py makes, unless that was refused already."""
     if not (service.rollout.revert_refused and service.rollout.state == objects.Rollout.STATE_FAILED):
         rollout = draft.edit(service).rollout
-        rollout.reverting, rollout.message = True, words
+        rollout.reverting, rollout.message = True, message
 
 
 class CanaryController:

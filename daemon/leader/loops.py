@@ -182,11 +182,11 @@ class Loops:
                     return
 
     def _failed(self, name: str, error: Exception) -> None:
-        words, expected = _described(error)
+        message, expected = _described(error)
         before = self.failing.get(name)
-        if before is None or before.error != words:
-            logger.warning("%s: %s", name, words, exc_info=None if expected else error)
-        self.failing[name] = Failure(before.since_unix_ms if before is not None else self._now_unix_ms(), words)
+        if before is None or before.error != message:
+            logger.warning("%s: %s", name, message, exc_info=None if expected else error)
+        self.failing[name] = Failure(before.since_unix_ms if before is not None else self._now_unix_ms(), message)
 
 
 def _described(error: Exception) -> tuple[str, bool]:

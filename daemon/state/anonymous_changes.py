@@ -31,7 +31,7 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
     changed = sorted(filter(None, draft.changed(Service).values()), key=lambda each: each.meta.name)
     for after in changed:
         before = draft.store.get(Service, after.meta.id)
-        yield from (f"service {after.meta.name}: {words}" for words in _of_service(draft, before, after))
+        yield from (f"service {after.meta.name}: {message}" for message in _of_service(draft, before, after))
     yield from _waiting_in_trash(draft, changed)
 
 
@@ -45,7 +45,7 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
             targets = {each.anonymous.target for each in ending_with(draft, after) if not each.anonymous.blank}
             yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
         elif before.generation != after.generation:
-            yield from (data_loss(name, target, words) for target, words in _unmounted(draft, before, after))
+            yield from (data_loss(name, target, message) for target, message in _unmounted(draft, before, after))
 
 
 def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
@@ -88,7 +88,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None:
         if after.renewed_generation == after.generation and of_service(draft, after):
             yield f"its anonymous volumes go to the trash; `fairway why {after.app}/{after.meta.name}` has the undo"
-        yield from (words for _, words in _unmounted(draft, before, after))
+        yield from (message for _, message in _unmounted(draft, before, after))
         yield from _hidden_files(draft, before, after)
 
 
@@ -134,13 +134,13 @@ def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[tuple[
             left.setdefault(volume.anonymous.target, []).append(volume)
     for target, volumes in sorted(left.items()):
         names = sorted(map(full_name, volumes))
-        words = f"the data at {target} stay in {names_text(names, 'volumes')}, which it no longer mounts"
+        message = f"the data at {target} stay in {names_text(names, 'volumes')}, which it no longer mounts"
         for mount in named_mounts(after.spec):
             if normal_target(mount.target) == target:
                 name = f"{after.app}/{mount.source}{'.1' * has_own_volumes(after.spec)}"
                 name = full_name(external) if (external := _external(draft, after, mount)) else name
-                words += f". To move them into {name}: `fairway volume rename {names[0]} {name} --replace`"
-        yield target, words
+                message += f". To move them into {name}: `fairway volume rename {names[0]} {name} --replace`"
+        yield target, message
 
 
 def _external(draft: Draft, service: Service, mount: Mount) -> Volume | None:

@@ -56,10 +56,10 @@ def find_target(store: Store, name: str, tenant: str = "") -> BackupTarget:
     target = unfiltered(store).table(BackupTarget).unique("name", name)
     if target is None or (tenant and not may_use(store, target, tenant)):
         whose = f" for tenant {tenant}" if tenant else ""
-        words = f"there is no backup target {name!r}{whose}; an admin creates one with `fairway backup target create`"
+        message = f"there is no backup target {name!r}{whose}; an admin creates one with `fairway backup target create`"
         if tenant:
-            words += f". If it exists, {grant_hint(tenant, 'backup-target', name)}"
-        raise Refused(words, Kind.NOT_FOUND)
+            message += f". If it exists, {grant_hint(tenant, 'backup-target', name)}"
+        raise Refused(message, Kind.NOT_FOUND)
     return target
 
 

@@ -29,7 +29,7 @@ def format_shared(spec: objects.ServiceSpec) -> str:
     """Formats what is shared: "processes", "IPC", "processes and IPC"."""
     sharing = spec.container.sharing
     shared = {"processes": sharing.processes, "IPC": sharing.ipc, "network": spec.container.network_of}
-    return " and ".join(words for words, owner in shared.items() if owner)
+    return " and ".join(description for description, owner in shared.items() if owner)
 
 
 def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:

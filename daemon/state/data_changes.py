@@ -35,7 +35,7 @@ class _Data:
     """Describes what a service finds at one mount target. Equal `key`s mean the same data."""
 
     key: tuple[object, ...]
-    words: str
+    description: str
     filled: bool = False  # it may hold something that was written to it
     volumes: tuple[str, ...] = ()  # APP/NAME of each named volume
     anonymous: bool = False
@@ -54,8 +54,8 @@ def data_losses(store: Store, tenant: str, app: str, specs: Specs, *, whole_app:
     return _Change(store, tenant, app, specs, whole_app=whole_app).losses()
 
 
-def data_loss(service: str, target: str, words: str) -> Loss:
-    return Loss(kind=Loss.KIND_DATA, service=service, name=target, message=f"service {service}: {words}")
+def data_loss(service: str, target: str, message: str) -> Loss:
+    return Loss(kind=Loss.KIND_DATA, service=service, name=target, message=f"service {service}: {message}")
 
 
 def service_data_warnings(store: Store, after: Service) -> list[str]:
@@ -139,8 +139,8 @@ class _Change:
         for name in self._removed:
             for target, data in self._mounts(name, self._before[name].spec).items():
                 if data.filled and data.key not in self._kept and self._named.isdisjoint(data.volumes):
-                    words = f"it is removed, and the app no longer mounts {data.words}; the data are kept"
-                    yield data_loss(name, target, words)
+                    message = f"it is removed, and the app no longer mounts {data.description}; the data are kept"
+                    yield data_loss(name, target, message)
 
     def _changed_mounts(self) -> Iterator[tuple[str, dict[str, _Data], dict[str, _Data]]]:
         """Yields each new or changed service with its old and its new mounts."""
@@ -153,7 +153,7 @@ class _Change:
     def _lost_by(self, name: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
         yield from self._replaced(name, old, new)
         if (former := self._before.get(name) or self._renamed_from(self._specs[name])) is not None:
-            yield from (data_loss(name, "", words) for words in self._fewer_tasks(former, self._specs[name]))
+            yield from (data_loss(name, "", message) for message in self._fewer_tasks(former, self._specs[name]))
 
     def _beside_unused_data(self) -> Iterator[str]:
         if next(unused_data.all_unused(self._store), None) is None:
@@ -186,13 +186,13 @@ class _Change:
                 continue
             self._named.update(before.volumes)
             empty = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
-            change = f"{target} changes from {before.words} to {after.words}{empty}"
+            change = f"{target} changes from {before.description} to {after.description}{empty}"
             if elsewhere := [other for other, data in new.items() if data.key == before.key]:
                 if not self._hides_part(service, target):  # anonymous_changes.py says where the data are
                     yield data_loss(service, target, f"{change}; the old data are now at {min(elsewhere)}")
             else:
-                words = f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
-                yield data_loss(service, target, words)
+                message = f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
+                yield data_loss(service, target, message)
 
     def _fewer_tasks(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
         if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(is_global, (spec, before.spec)))):
@@ -224,7 +224,7 @@ class _Change:
             for name, target, data in added:
                 if data.volumes or data.filled or data.anonymous:
                     empty = "" if data.filled else ", which starts empty"
-                    yield f"service {name}: {target} gets {data.words}{empty}; no service mounts the data in " + (
+                    yield f"service {name}: {target} gets {data.description}{empty}; no service mounts the data in " + (
                         _format_volume(unused)
                     )
 
@@ -244,8 +244,8 @@ class _Change:
                 return _Data((mount.kind, path), f"{path} of the host", mount.source.rstrip("/") in data_mounts(spec))
             case Mount.KIND_REMOTE:
                 servers = sorted(each for each in mount.options if each.startswith(_SERVER_OPTIONS))
-                words = " ".join(["network volume", mount.source, *(f"({each})" for each in servers)])
-                return _Data((mount.kind, mount.source, *servers), words, filled=True)
+                description = " ".join(["network volume", mount.source, *(f"({each})" for each in servers)])
+                return _Data((mount.kind, mount.source, *servers), description, filled=True)
         return _Data((mount.kind,), "a tmpfs" if mount.kind == Mount.KIND_TMPFS else "files of the project")
 
     def _named_data(self, spec: ServiceSpec, mount: Mount) -> _Data:
@@ -254,10 +254,10 @@ class _Change:
         stored = {name: self._volume(spec, name) for name in names}
         volumes = tuple(full_name(each) if each else f"{self._app}/{name}" for name, each in stored.items())
         subpath = posixpath.normpath(mount.subpath)
-        words = _format_volume(volumes) + (" (one for each host)" if own and is_global(spec) else "")
+        description = _format_volume(volumes) + (" (one for each host)" if own and is_global(spec) else "")
         return _Data(
             (mount.kind, mount.source if own else volumes, own and is_global(spec), subpath),
-            f"{subpath} in {words}" if mount.subpath else words,
+            f"{subpath} in {description}" if mount.subpath else description,
             any(each is not None and _has_data(each) for each in stored.values()),
             volumes,
         )

@@ -47,11 +47,11 @@ class Refusal:
         return replace(self, amount=amount)
 
 
-def state_refusal(words: str, remedy: str) -> Refusal:
+def state_refusal(reason: str, remedy: str) -> Refusal:
     """Builds a refusal of the form "is down" / "are down"."""
-    return Refusal(words, f"is {words}", f"are {words}", remedy)
+    return Refusal(reason, f"is {reason}", f"are {reason}", remedy)
 
 
-def pool_refusal(words: str) -> Refusal:
+def pool_refusal(reason: str) -> Refusal:
     """Builds a refusal from a message of `host_refusal` in daemon/state/tenants.py."""
-    return state_refusal(words, "an admin changes the labels of {host}, or the hosts of the tenant")
+    return state_refusal(reason, "an admin changes the labels of {host}, or the hosts of the tenant")

@@ -100,7 +100,7 @@ class HostAccess:
     ceiling: str = field(default="", compare=False)  # the option of `fairway tenant update` that allows it too
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """Returns a phrase to follow "it wants to", such as "mount /srv/media of its host"."""
         return {
             MOUNT: f"mount {self.value} of its host" + ("" if self.writable else " read-only"),

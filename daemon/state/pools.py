@@ -151,5 +151,5 @@ def _message(asked: Storage) -> str:
     return " ".join(filter(None, parts))
 
 
-def _has(words: str, remedy: str) -> Refusal:
-    return Refusal(words, f"has {words}", f"have {words}", remedy)
+def _has(reason: str, remedy: str) -> Refusal:
+    return Refusal(reason, f"has {reason}", f"have {reason}", remedy)

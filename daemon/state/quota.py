@@ -242,9 +242,9 @@ def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) 
     if after <= used or not quota.HasField(name) or after <= getattr(quota, name):
         return ""
     field = _FIELDS[name]
-    words, allowed = field.kind.words, format_amount(name, getattr(quota, name))
+    format_value, allowed = field.kind.format_value, format_amount(name, getattr(quota, name))
     if name.endswith(("_bytes", "_millis")):
-        state = f"{words(used)} is in use, and it takes {words(after - used)}"
+        state = f"{format_value(used)} is in use, and it takes {format_value(after - used)}"
         enough = f"{-(-after // MIB)}M" if name.endswith("_bytes") else f"{after / 1000:g}"
     else:
         state, enough = f"{used} are in use", str(after)
@@ -259,7 +259,7 @@ def format_amount(name: str, amount: int) -> str:
 
 
 def amount_text(name: str, amount: int) -> str:
-    return _FIELDS[name].kind.words(amount)
+    return _FIELDS[name].kind.format_value(amount)
 
 
 def _task_problems(tenant: str, quota: objects.Quota, used: Use, more: Use) -> Iterable[str]:

@@ -128,7 +128,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
         return
     with about(route_path(min(name for name in specs if specs[name].http.routes), 0)):
         for taken in (
-            words for each in others if each.spec.ports for words in _publishing({_name(store, each): each.spec})
+            message for each in others if each.spec.ports for message in _publishing({_name(store, each): each.spec})
         ):
             raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
         if not any(each.spec.http.routes for each in everybody):

@@ -50,8 +50,8 @@ def _conversion_advice(draft: Draft, volume: Volume, asked: Storage, named: Volu
         return _REIMPORT_ADVICE
     if obstacle := conversion_obstacle(draft, volume, settled(asked)):
         return f"it cannot be converted to that either: {obstacle}. Then deploy again"
-    words = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
-    return f"convert it with its data, and deploy again: {' '.join(words)}"
+    arguments = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
+    return f"convert it with its data, and deploy again: {' '.join(arguments)}"
 
 
 def immutable_difference(had: Storage, asked: Storage) -> str:
@@ -75,11 +75,11 @@ def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
             able &= ~((Can(0) if plugin.grows else Can.GROW) | (Can(0) if plugin.snapshots else Can.SNAPSHOT))
     if can not in able:
         driver = format_driver(volume.storage)
-        words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
+        message = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
         if can is Can.SNAPSHOT:
             way = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE
-            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+            message += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
+        raise Refused(message, Kind.NOT_POSSIBLE)
 
 
 def require_level(draft: Draft, storage: Storage) -> None:
@@ -99,8 +99,8 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
         raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {way}")
     for node, pool in _pools_of(draft, volume):
         if (left := draft.pools.left_bytes(node.meta.id, pool)) < more:
-            words = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
-            raise Refused(f"volume {name} cannot grow by {bytes_text(more)}: {words}", Kind.EXHAUSTED)
+            message = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
+            raise Refused(f"volume {name} cannot grow by {bytes_text(more)}: {message}", Kind.EXHAUSTED)
         draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=more)))
     if more:
         edited = draft.edit(volume)
@@ -131,8 +131,8 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
     require_level(draft, edited.storage)
     for node, pool in () if copied else _pools_of(draft, volume):
         if needs_reflinks(edited.storage) and not pool.reflinks:
-            words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
-            raise Refused(f"{name}: {words}; {way()}", Kind.NOT_POSSIBLE)
+            message = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
+            raise Refused(f"{name}: {message}; {way()}", Kind.NOT_POSSIBLE)
         if is_tracked(edited.storage) and node.description.storage.lacks_tracing:
             remedy = "move it to another host first, or choose `filesystem: btrfs`"
             raise Refused(f"{name}: {node.meta.name} has {NO_TRACING}; {remedy}", Kind.NOT_POSSIBLE)

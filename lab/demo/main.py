@@ -84,7 +84,7 @@ def _show_logs(lab: Lab) -> None:
 def _look_around(screen: Screen, name: str) -> None:
     screen.section("Your turn", "All of it is still running.")
     fairway = str(hosts_on.program_folder() / "fairway")
-    for words in (
+    for arguments in (
         f'eval "$({fairway} lab env --name {name})"',
         f"{fairway} ui",
         f"{fairway} host ls",
@@ -95,4 +95,4 @@ def _look_around(screen: Screen, name: str) -> None:
         f"{fairway} lab kill --name {name} host-2      # and: start, partition, heal",
         f"{fairway} lab down --name {name}             # take it all down",
     ):
-        screen.command([words])
+        screen.command([arguments])

@@ -39,9 +39,9 @@ class Screen:
     def note(self, text: str) -> None:
         self._print(f"     {self._styled(text, '2')}")
 
-    def command(self, words: Sequence[str]) -> None:
+    def command(self, arguments: Sequence[str]) -> None:
         """Prints a command as a user would type it."""
-        self._print(f"   {self._styled('$ ' + ' '.join(words), '36')}")
+        self._print(f"   {self._styled('$ ' + ' '.join(arguments), '36')}")
 
     def output(self, line: str) -> None:
         self._print(f"     {line}")

@@ -180,12 +180,12 @@ class Story:
 
     # ---- helpers ---------------------------------------------------------------------------------
 
-    def _fairway(self, lab: Lab, host: str, words: Sequence[str]) -> None:
+    def _fairway(self, lab: Lab, host: str, arguments: Sequence[str]) -> None:
         """Runs the `fairway` command against the host's daemon and shows what it prints."""
-        self._screen.command(["fairway", *words])
+        self._screen.command(["fairway", *arguments])
         environment = {**os.environ, "FAIRWAY_SOCKET": str(lab.socket(host))}
         with subprocess.Popen(
-            [str(program_folder() / "fairway"), *words],
+            [str(program_folder() / "fairway"), *arguments],
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -201,7 +201,7 @@ class Story:
                 process.kill()
                 raise
         if status != 0:
-            raise LabError(f"`fairway {' '.join(words)}` ended with {status}; its words are above")
+            raise LabError(f"`fairway {' '.join(arguments)}` ended with {status}; its words are above")
 
     def _start_load(self, lab: Lab, vip: str) -> subprocess.Popen[str]:
         return lab.popen(

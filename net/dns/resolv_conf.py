@@ -31,15 +31,15 @@ def nameservers(text: str) -> tuple[str, ...]:
     """Returns the first three name servers of a resolv.conf, excluding Fairway's own."""
     found = []
     for line in text.splitlines():
-        words = line.split()
-        if len(words) < 2 or words[0] != "nameserver":
+        fields = line.split()
+        if len(fields) < 2 or fields[0] != "nameserver":
             continue
         try:
-            ipaddress.ip_address(words[1].partition("%")[0])
+            ipaddress.ip_address(fields[1].partition("%")[0])
         except ValueError:
             continue
-        if words[1] not in (GATEWAY_ADDRESS, PEER_DNS_ADDRESS):
-            found.append(words[1])
+        if fields[1] not in (GATEWAY_ADDRESS, PEER_DNS_ADDRESS):
+            found.append(fields[1])
     return tuple(found[:_SERVERS_MAX])
 
 
@@ -47,9 +47,9 @@ def search_domains(text: str) -> tuple[str, ...]:
     """Returns the search domains of a resolv.conf; the last line that names some counts."""
     found: tuple[str, ...] = ()
     for line in text.splitlines():
-        words = line.split()
-        if len(words) >= 2 and words[0] in ("search", "domain"):
-            found = tuple(word for word in words[1:] if word != NO_SEARCH)
+        fields = line.split()
+        if len(fields) >= 2 and fields[0] in ("search", "domain"):
+            found = tuple(word for word in fields[1:] if word != NO_SEARCH)
     return found
 
 

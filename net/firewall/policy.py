@@ -266,17 +266,17 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     return ipaddress.ip_network(cidr)
 
 
-def _judged(direction: str, deciding: Deciding, found: tuple[Policy, PolicyRule, int] | None, words: str) -> Step:
+def _judged(direction: str, deciding: Deciding, found: tuple[Policy, PolicyRule, int] | None, description: str) -> Step:
     names = ", ".join(policy.name for policy in deciding.policies)
     ending = "ies" if len(deciding.policies) > 1 else "y"
     if found is not None:
         policy, _, number = found
-        return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {words}")
+        return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {description}")
     if deciding.counting:
         return Step(
             direction,
             True,
             f"polic{ending} {names} only count{'s' if len(ending) == 1 else ''}",
-            f"no rule of polic{ending} {names} allows it ({words})",
+            f"no rule of polic{ending} {names} allows it ({description})",
         )
-    return Step(direction, False, f"no {direction} rule of polic{ending} {names} allows it: {words}")
+    return Step(direction, False, f"no {direction} rule of polic{ending} {names} allows it: {description}")

@@ -93,13 +93,13 @@ class OverlayDevice:
                 self._netlink.execute(routes.new_route(guard_route(desired.local.address)))
             present = applied or self._observe()
             applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
-        requests, words = _steps(wanted, present)
+        requests, differences = _steps(wanted, present)
         refused = [error for _, error in self._netlink.execute_all(requests) if not _harmless(error)]
         if refused:
             raise refused[0]
         self._applied = applied
         self._basis = basis
-        return found + words
+        return found + differences
 
     def differences(self, desired: DesiredNetwork) -> list[str]:
         """Describes what `apply` with `compare` would repair. Changes nothing."""
@@ -109,8 +109,8 @@ class OverlayDevice:
         config = desired.config
         local = desired.local
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
-        words = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
-        found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in words for text in part))
+        differences = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
+        found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in differences for text in part))
         requests, missing = _steps(
             overlay_of(self._possible(desired), link.number, self.wireguard, self.path_mtus), self._observe()
         )
@@ -151,7 +151,7 @@ class OverlayDevice:
             if not anew and not self._change_source(link, desired):
                 anew = ["it is of another family"]
             if anew:
-                found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in anew))
+                found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in anew))
                 self._netlink.execute(links.delete_link(link.number, link.name))
                 link = None
         if link is None:
@@ -166,7 +166,7 @@ class OverlayDevice:
         _, set_only = tunnel_differences(link, *shape, settings, self.mtu_bytes)
         # A loose filter is not reported, but set back: without a default route it drops the packets of outside clients.
         if set_only or not settings.items() <= link.settings.items():
-            found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in set_only))
+            found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in set_only))
             if ipv6_support.is_on(link.name):
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(

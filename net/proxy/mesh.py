@@ -97,8 +97,8 @@ def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json
     return http_chain(parts, table, [*first, restore], early, **more)
 
 
-def host_name_for(*words: str) -> str:
-    return hashlib.sha256("/".join(words).encode()).hexdigest()[:32]
+def host_name_for(*parts: str) -> str:
+    return hashlib.sha256("/".join(parts).encode()).hexdigest()[:32]
 
 
 def _table(name: str, hosts: Sequence[Json]) -> Json:

@@ -47,14 +47,14 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
                     nursery.cancel_scope.cancel()
                 return
             except* Exception as error:  # includes errors that are grouped with a cancellation
-                words = kind_and_place(error)
+                message = kind_and_place(error)
                 if logged:
-                    _failing[name] = first_s, words
+                    _failing[name] = first_s, message
                 else:
                     first_s = trio.current_time()
-                if words != logged:
-                    logger.exception("%s: %s; starting it again", name, words)
-                logged = words
+                if message != logged:
+                    logger.exception("%s: %s; starting it again", name, message)
+                logged = message
             await trio.sleep(backoff.next())
     finally:
         _failing.pop(name, None)
@@ -62,7 +62,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
 
 def failing() -> list[tuple[str, float, str]]:
     """Lists the loops that failed again after a restart: name, seconds since the first error, and last error."""
-    return [(name, trio.current_time() - since_s, words) for name, (since_s, words) in sorted(_failing.items())]
+    return [(name, trio.current_time() - since_s, message) for name, (since_s, message) in sorted(_failing.items())]
 
 
 def innermost(error: BaseException) -> BaseException:

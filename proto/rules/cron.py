@@ -128,18 +128,18 @@ class Cron:
 
 def parse(text: str, zone: str = "") -> Cron:
     """Parses a schedule. `zone` is an IANA name, or empty for UTC. Raises CronError."""
-    words = _MACROS.get(text.strip().lower(), text).lower().split()
-    if len(words) != len(_FIELDS):
-        raise CronError(f"{text!r} has {len(words)} fields and not five, like '0 3 * * *' (every day at 3:00)")
-    sets = [_values(word, *field) for word, field in zip(words, _FIELDS, strict=True)]
+    fields = _MACROS.get(text.strip().lower(), text).lower().split()
+    if len(fields) != len(_FIELDS):
+        raise CronError(f"{text!r} has {len(fields)} fields and not five, like '0 3 * * *' (every day at 3:00)")
+    sets = [_values(word, *field) for word, field in zip(fields, _FIELDS, strict=True)]
     return Cron(
         tuple(sorted(sets[0])),
         tuple(sorted(sets[1])),
         sets[2],
         sets[3],
         frozenset(day % 7 for day in sets[4]),
-        either_day=not words[2].startswith("*") and not words[4].startswith("*"),
-        by_time=words[1].startswith("*"),
+        either_day=not fields[2].startswith("*") and not fields[4].startswith("*"),
+        by_time=fields[1].startswith("*"),
         zone=parse_zone(zone),
     )
 

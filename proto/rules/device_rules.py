@@ -70,5 +70,5 @@ def format_device_request(request: devices_pb2.DeviceRequest) -> str:
     """Formats a request, as in "2 nvidia.com/gpu with model == A100", "all nvidia.com/gpu" or "nvidia.com/gpu=0"."""
     if request.names:
         return ", ".join(f"{request.kind}={name}" for name in request.names)
-    words = f"{request.count or 'all'} {request.kind}"
-    return words + (f" with {' and '.join(request.properties)}" if request.properties else "")
+    text = f"{request.count or 'all'} {request.kind}"
+    return text + (f" with {' and '.join(request.properties)}" if request.properties else "")

@@ -16,12 +16,12 @@ TOKEN_FILE_DEFAULT = "/etc/fairway/join-token"  # noqa: S105 - a path
 def command_of(entry: str) -> list[str]:
     """Splits `exec:PROGRAM ARGUMENT...` into arguments, as a shell would. Raises ValueError."""
     try:
-        words = shlex.split(entry.removeprefix(PROGRAM_PREFIX))
+        arguments = shlex.split(entry.removeprefix(PROGRAM_PREFIX))
     except ValueError:
         raise ValueError(f"{entry!r} has a quote that is not closed") from None
-    if not words or not words[0].startswith("/") or not entry.isprintable():
+    if not arguments or not arguments[0].startswith("/") or not entry.isprintable():
         raise ValueError(f"{entry!r} does not name a program by its absolute path, as exec:/usr/local/bin/voters does")
-    return words
+    return arguments
 
 
 def entries_error(entries: Sequence[str]) -> str | None:

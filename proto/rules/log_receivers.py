@@ -186,6 +186,6 @@ def option_problem(driver: str, name: str, value: str) -> str:
     return ""
 
 
-def tag_of(options: Mapping[str, str], words: Mapping[str, str]) -> str:
-    """Returns the tag with its templates expanded. The keys of `words` are TAG_FIELDS."""
-    return _TEMPLATE.sub(lambda match: words.get(match[1], ""), options.get("tag", "") or "{{.Name}}")
+def tag_of(options: Mapping[str, str], tag_values: Mapping[str, str]) -> str:
+    """Returns the tag with its templates expanded. The keys of `tag_values` are TAG_FIELDS."""
+    return _TEMPLATE.sub(lambda match: tag_values.get(match[1], ""), options.get("tag", "") or "{{.Name}}")

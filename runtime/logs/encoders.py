@@ -21,20 +21,20 @@ _OTLP_SEVERITY = {True: (17, "ERROR"), False: (9, "INFO")}
 _EVENT_TIME = 0  # the extension type of the forward protocol
 
 
-def journald(line: LogLine, tag: str, words: Mapping[str, str]) -> bytes:
+def journald(line: LogLine, tag: str, tag_values: Mapping[str, str]) -> bytes:
     """Encodes one journald datagram. A value that contains a newline is prefixed with its length."""
     fields = {
         "MESSAGE": line.text,
         "PRIORITY": str(_ERROR if line.standard_error else _INFORMATION).encode(),
         "SYSLOG_IDENTIFIER": tag.encode(),
         "CONTAINER_TAG": tag.encode(),
-        "CONTAINER_ID": words["ID"].encode(),
-        "CONTAINER_ID_FULL": words["FullID"].encode(),
-        "CONTAINER_NAME": words["Name"].encode(),
-        "IMAGE_NAME": words["ImageName"].encode(),
-        "FAIRWAY_TENANT": words.get("Tenant", "").encode(),  # not in what earlier releases stored
-        "FAIRWAY_APP": words["App"].encode(),
-        "FAIRWAY_SERVICE": words["Service"].encode(),
+        "CONTAINER_ID": tag_values["ID"].encode(),
+        "CONTAINER_ID_FULL": tag_values["FullID"].encode(),
+        "CONTAINER_NAME": tag_values["Name"].encode(),
+        "IMAGE_NAME": tag_values["ImageName"].encode(),
+        "FAIRWAY_TENANT": tag_values.get("Tenant", "").encode(),  # not in what earlier releases stored
+        "FAIRWAY_APP": tag_values["App"].encode(),
+        "FAIRWAY_SERVICE": tag_values["Service"].encode(),
         "FAIRWAY_TIME_UNIX_NS": str(line.unix_ns).encode(),
     }
     return b"".join(
@@ -43,20 +43,20 @@ def journald(line: LogLine, tag: str, words: Mapping[str, str]) -> bytes:
     )
 
 
-def syslog(line: LogLine, tag: str, words: Mapping[str, str], facility: str = "") -> bytes:
+def syslog(line: LogLine, tag: str, tag_values: Mapping[str, str], facility: str = "") -> bytes:
     """Encodes an RFC 5424 message. `facility` is a name or number, and defaults to daemon."""
     seconds, nanoseconds = divmod(line.unix_ns, 1_000_000_000)
     moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds)) + f".{nanoseconds // 1000:06d}Z"
-    names = f"{_printable(words['DaemonName'], 255)} {_printable(tag, 48)} {_printable(words['ID'], 128)}"
+    names = f"{_printable(tag_values['DaemonName'], 255)} {_printable(tag, 48)} {_printable(tag_values['ID'], 128)}"
     return f"<{_priority(line, facility)}>1 {moment} {names} - - ".encode() + line.text
 
 
-def syslog_local(line: LogLine, tag: str, words: Mapping[str, str], facility: str = "") -> bytes:
+def syslog_local(line: LogLine, tag: str, tag_values: Mapping[str, str], facility: str = "") -> bytes:
     """Encodes an RFC 3164 message without a host, like syslog(3). Readers of /dev/log accept no other form."""
     moment = time.localtime(line.unix_ns // 1_000_000_000)
     month = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"][moment.tm_mon - 1]
     head = f"<{_priority(line, facility)}>{month} {moment.tm_mday:2d} {time.strftime('%H:%M:%S', moment)}"
-    return f"{head} {_printable(tag, 48)}[{_printable(words['ID'], 128)}]: ".encode() + line.text
+    return f"{head} {_printable(tag, 48)}[{_printable(tag_values['ID'], 128)}]: ".encode() + line.text
 
 
 def _priority(line: LogLine, facility: str) -> int:
@@ -68,7 +68,7 @@ def octet_counted(message: bytes) -> bytes:
     return b"%d %s" % (len(message), message)
 
 
-def forward(lines: Sequence[LogLine], tag: str, words: Mapping[str, str], chunk: str) -> bytes:
+def forward(lines: Sequence[LogLine], tag: str, tag_values: Mapping[str, str], chunk: str) -> bytes:
     """Encodes a Fluentd forward-mode message that asks the receiver to acknowledge `chunk`."""
     entries = []
     for line in lines:
@@ -77,12 +77,12 @@ def forward(lines: Sequence[LogLine], tag: str, words: Mapping[str, str], chunk:
         record = {
             "log": line.text.decode(errors="replace"),
             "source": "stderr" if line.standard_error else "stdout",
-            "container_id": words["FullID"],
-            "container_name": words["Name"],
-            "tenant": words.get("Tenant", ""),
-            "app": words["App"],
-            "service": words["Service"],
-            "node": words["DaemonName"],
+            "container_id": tag_values["FullID"],
+            "container_name": tag_values["Name"],
+            "tenant": tag_values.get("Tenant", ""),
+            "app": tag_values["App"],
+            "service": tag_values["Service"],
+            "node": tag_values["DaemonName"],
         }
         entries.append(b"\x92" + moment + _map(record))
     return b"\x93" + _text(tag) + _array(entries) + _map({"chunk": chunk})
@@ -97,17 +97,17 @@ def acknowledgement_bytes(chunk: str) -> int:
     return len(_map({"ack": chunk}))
 
 
-def otlp_request(lines: Sequence[LogLine], words: Mapping[str, str]) -> bytes:
+def otlp_request(lines: Sequence[LogLine], tag_values: Mapping[str, str]) -> bytes:
     """Encodes the body of an OTLP/HTTP export request."""
     resource = {
-        "service.name": words["Service"],
-        "service.namespace": words["App"],
-        "fairway.tenant": words.get("Tenant", ""),
-        "service.instance.id": words["FullID"],
-        "container.id": words["FullID"],
-        "container.name": words["Name"],
-        "container.image.name": words["ImageName"],
-        "host.name": words["DaemonName"],
+        "service.name": tag_values["Service"],
+        "service.namespace": tag_values["App"],
+        "fairway.tenant": tag_values.get("Tenant", ""),
+        "service.instance.id": tag_values["FullID"],
+        "container.id": tag_values["FullID"],
+        "container.name": tag_values["Name"],
+        "container.image.name": tag_values["ImageName"],
+        "host.name": tag_values["DaemonName"],
     }
     records = []
     for line in lines:

@@ -103,9 +103,9 @@ def goes_on(record: bytes) -> bool:
     return record[STAMP_LENGTH + 4 : STAMP_LENGTH + 5] == b"+"
 
 
-def note(words: str, unix_ns: int) -> bytes:
+def note(message: str, unix_ns: int) -> bytes:
     """Returns a record with a message about the log itself."""
-    return stamp(unix_ns) + b" note " + words.encode() + b"\n"
+    return stamp(unix_ns) + b" note " + message.encode() + b"\n"
 
 
 def stamp(unix_ns: int) -> bytes:

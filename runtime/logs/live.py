@@ -105,11 +105,11 @@ class LiveLog:
             part.intake.settle(b"", self._end)
         return bool(records)
 
-    def note(self, words: str) -> bool:
+    def note(self, message: str) -> bool:
         """Appends a message from Fairway, and returns whether it could. Blocks; raises OSError."""
         if self.files is None or self.ended.is_set():
             return False
-        self.files.append(log_format.note(words, time.time_ns()))
+        self.files.append(log_format.note(message, time.time_ns()))
         return True
 
     def close(self) -> None:

@@ -325,11 +325,11 @@ class TaskLogs:
             if added:
                 self._grown(task_id, live)
 
-    def _note(self, task_id: str, words: str) -> None:
+    def _note(self, task_id: str, message: str) -> None:
         """Schedules a note for the task's log, if the log is still open."""
         for container_id, live in self._live.items():
             if log_ids.task_of(container_id) == task_id:
-                self._nursery.start_soon(self._write, container_id, live, live.note, words)
+                self._nursery.start_soon(self._write, container_id, live, live.note, message)
                 return
 
     def _grown(self, task_id: str, live: LiveLog) -> None:

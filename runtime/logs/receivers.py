@@ -27,7 +27,8 @@ _PLACE = "sent"
 class Receiver:
     driver: str  # of log_receivers.DRIVERS
     options: Mapping[str, str]
-    words: Mapping[str, str]  # values for the tag template, keyed by log_receivers.TAG_FIELDS
+    # Values for the tag template, keyed by log_receivers.TAG_FIELDS. The field's name is a key in receiver.json.
+    words: Mapping[str, str]
     own: bool = True  # whether the receiver may be on this host
     closed: tuple[str, ...] = ()  # further CIDRs that count as this host
 
@@ -55,7 +56,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     app = labels.get("app", "")
     service = labels.get("service", "")
     name = labels.get("task", task_id)
-    words = {
+    tag_values = {
         "Name": ".".join(filter(None, (app, name))),
         "ID": task_id[:12],
         "FullID": task_id,
@@ -68,7 +69,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     options = dict(settings.options)
     if driver == "syslog" and request.isolated:  # the other drivers have a field for the tenant
         options["tag"] = options.get("tag") or "{{.Tenant}}.{{.Name}}"
-    return Receiver(driver, options, words, request.own_log_receiver, request.closed_to_logs)
+    return Receiver(driver, options, tag_values, request.own_log_receiver, request.closed_to_logs)
 
 
 def keep(folder: Path, receiver: Receiver) -> None:

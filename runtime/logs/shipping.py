@@ -164,9 +164,9 @@ class LogShipping:
                 break
         shipment.worked()
 
-    def _say(self, task_id: str, words: str) -> None:
-        log.warning("log of task %s: %s", task_id, words)
-        self._note(task_id, words)
+    def _say(self, task_id: str, message: str) -> None:
+        log.warning("log of task %s: %s", task_id, message)
+        self._note(task_id, message)
 
 
 def _name(shipment: Shipment) -> str:

@@ -38,7 +38,7 @@ class Source:
     repository: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"{self.endpoint.name}/{self.repository}"
 
 

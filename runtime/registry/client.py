@@ -290,10 +290,10 @@ class RegistryClient:
         known = self.endpoint if name == self.endpoint.name else self._endpoint_of(name)
         return known if url.scheme == "https" or known.plain_http else Endpoint(name, plain_http=True)
 
-    def _refusal(self, response: httpx.Response, what: str, words: str) -> Exception:
+    def _refusal(self, response: httpx.Response, what: str, message: str) -> Exception:
         name = self.endpoint.name
         status = response.status_code
-        detail = f" ({words})" if words else ""
+        detail = f" ({message})" if message else ""
         if status in (401, 403):
             permission = self._permission_for(response.url)
             who = f"user {permission.user}" if permission.user else "strangers"

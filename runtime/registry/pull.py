@@ -67,7 +67,7 @@ class Puller:
     async def platform_digest(self, source: Source, reference: str, architecture: str) -> str:
         """Returns the digest of the manifest that a pull would use, fetching only the top document."""
         document = await (await self._client(source)).manifest(source.repository, reference)
-        return _entry_for(document, source.words, architecture).digest if _is_index(document) else document.digest
+        return _entry_for(document, source.description, architecture).digest if _is_index(document) else document.digest
 
     async def tags(self, source: Source) -> list[str]:
         return await (await self._client(source)).tags(source.repository)
@@ -80,7 +80,7 @@ class Puller:
                 resolved = await self._resolve(name, reference, source, architecture)
             except RuntimeFailure as error:
                 failures.append(error)
-                log.info("image %s is not had from %s: %s", name, source.words, error)
+                log.info("image %s is not had from %s: %s", name, source.description, error)
                 continue
             # The mirrors that lack it are not asked again.
             left = tuple(sources[number:])

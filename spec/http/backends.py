@@ -47,8 +47,8 @@ class _Unless(Flag):
     def parse(self, value: Any) -> bool:
         return not super().parse(value)
 
-    def words(self, value: Any) -> str:
-        return super().words(not value)
+    def format_value(self, value: Any) -> str:
+        return super().format_value(not value)
 
 
 def _check_tls(tls: BackendTls, at: KeyPath) -> None:

@@ -280,7 +280,7 @@ def _odd(value: Any, kind: Kind, draw: random.Random) -> Any:
     if isinstance(kind, Flag):
         return draw.random() < 0.5
     if isinstance(kind, Amount):
-        return kind.words(draw.choice((kind._low, kind._low + 1, kind._high - 1, kind._high)))
+        return kind.format_value(draw.choice((kind._low, kind._low + 1, kind._high - 1, kind._high)))
     return draw.choice(ODD_TEXTS)
 
 

@@ -188,13 +188,13 @@ class Session:
             return self._detached
         raise CommandFailed(self._asked, "the connection ended before the command did")
 
-    def _for_terminal(self, words: bytes) -> bytes:
+    def _for_terminal(self, message: bytes) -> bytes:
         """Adds the carriage returns that a terminal in raw mode needs.
 
         A process with a terminal writes everything to standard output, so standard error carries only the host's
         messages, which have plain newlines.
         """
-        return words.replace(b"\n", b"\r\n") if self._at_terminal else words
+        return message.replace(b"\n", b"\r\n") if self._at_terminal else message
 
     def _inputs(self) -> Iterator[host_pb2.ExecInput]:
         try:

@@ -144,7 +144,7 @@ def _rows(view: api.TenantView) -> Iterator[tuple[str, str]]:
     yield "runs on", ", ".join(view.hosts) or "no host"
     for field in TENANT.fields:
         if value := getattr(tenant, field.target):
-            plain = value if isinstance(value, str) else field.kind.words(value)
+            plain = value if isinstance(value, str) else field.kind.format_value(value)
             yield field.key, ", ".join(value) if isinstance(field.kind, TextList) else plain
 
 

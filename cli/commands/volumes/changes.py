@@ -114,7 +114,7 @@ def grow(options: argparse.Namespace) -> int:
         return not volume.node_id or volume.size_bytes >= size_bytes
 
     volume = _change(options, "grow", grown, grow_bytes=size_bytes)
-    return _tell(options, volume, f"Volume {options.volume} has {SIZE.words(size_bytes)}")
+    return _tell(options, volume, f"Volume {options.volume} has {SIZE.format_value(size_bytes)}")
 
 
 def snapshot(options: argparse.Namespace) -> int:

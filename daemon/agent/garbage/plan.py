@@ -172,8 +172,8 @@ def format_freeing(items: Iterable[Item], file_system: int) -> str:
 
 def _largest(items: Iterable[Item]) -> str:
     most = sorted(items, key=lambda item: (-item.size_bytes, item.name))
-    words = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:ITEMS_NAMED_MAX])
-    return words + (f" and {len(most) - ITEMS_NAMED_MAX} more" if len(most) > ITEMS_NAMED_MAX else "")
+    summary = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:ITEMS_NAMED_MAX])
+    return summary + (f" and {len(most) - ITEMS_NAMED_MAX} more" if len(most) > ITEMS_NAMED_MAX else "")
 
 
 def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
@@ -182,7 +182,7 @@ def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
     for item in items:
         if item.file_system == file_system and item.needed_by:
             kept[f"{item.kind}s: {item.needed_by}"] += item.size_bytes
-    return "; ".join(sorted(words for words, _ in kept.most_common(ITEMS_NAMED_MAX)))
+    return "; ".join(sorted(reason for reason, _ in kept.most_common(ITEMS_NAMED_MAX)))
 
 
 def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:

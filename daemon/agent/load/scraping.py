@@ -120,7 +120,7 @@ def _values_of(text: str, metrics: Sequence[objects.ScrapedMetric]) -> list[floa
 
 async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
     """Returns the page's text and an error message, which is empty on success."""
-    words = f"no answer within {ANSWER_S_MAX:.0f} s"
+    message = f"no answer within {ANSWER_S_MAX:.0f} s"
     with trio.move_on_after(ANSWER_S_MAX):
         try:
             async with await inside.connect(page.source.process_id, page.source.address, page.port) as stream:
@@ -128,11 +128,11 @@ async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
                 status, body = await get(stream, host, page.path, [_ACCEPT], ANSWER_BYTES_MAX)
             if status == 200:
                 return body.decode(errors="replace"), ""
-            words = f"HTTP {status}"
+            message = f"HTTP {status}"
         except (RuntimeFailure, NetworkError) as error:
-            words = str(error)
+            message = str(error)
         except OSError as error:
-            words = (error.strerror or str(error)).lower()
+            message = (error.strerror or str(error)).lower()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            words = "the connection broke"
-    return "", f"GET :{page.port}{without_query(page.path)}: {words}"[:MESSAGE_CHARACTERS_MAX]
+            message = "the connection broke"
+    return "", f"GET :{page.port}{without_query(page.path)}: {message}"[:MESSAGE_CHARACTERS_MAX]

@@ -63,8 +63,8 @@ class TaskHooks:
         with trio.move_on_after(grace_ms / 1000) as within:
             for number, hook in enumerate(hooks, 1):
                 if problem := await self._run(task, hook):
-                    words = _named(number, hook, len(hooks))
-                    logger.warning("task %s: pre_stop hook %s failed: %s", task.meta.name, words, problem)
+                    label = _named(number, hook, len(hooks))
+                    logger.warning("task %s: pre_stop hook %s failed: %s", task.meta.name, label, problem)
         if within.cancelled_caught:
             logger.warning("task %s: its pre_stop hooks took all of its grace period", task.meta.name)
         return round(1000 * (trio.current_time() - began_s))

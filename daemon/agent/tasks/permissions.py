@@ -38,8 +38,8 @@ class HostGuard:
         asker = Requester.of(task)
         lacking = refused(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
         if lacking:
-            words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in lacking)
-            raise TaskFailure(f"this host does not let it {words}")
+            needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in lacking)
+            raise TaskFailure(f"this host does not let it {needed}")
 
     def confined(self, task: objects.Task) -> bool:
         """Returns whether the task gets Fairway's AppArmor profile if it names none."""

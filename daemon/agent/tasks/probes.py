@@ -133,15 +133,15 @@ class TaskProbes:
         else:
             self._set("check", "its health check has not passed yet" + (f" ({now.message})" if now.message else ""))
 
-    def _set(self, part: str, words: str | None) -> None:
-        if words is None:
+    def _set(self, part: str, message: str | None) -> None:
+        if message is None:
             self._waits.pop(part, None)
         else:
-            self._waits[part] = words
+            self._waits[part] = message
         self._report_readiness()
 
-    def _end(self, words: str) -> None:
-        self._dead = words
+    def _end(self, message: str) -> None:
+        self._dead = message
         self._report_readiness()
         self._failed.set()
 
@@ -156,5 +156,5 @@ class TaskProbes:
             self._report(Readiness(False, objects.HEALTH_UNHEALTHY, self._tolerated, self._primary, spared=True))
         else:
             health = objects.HEALTH_NOT_READY if self._was_ready else objects.HEALTH_STARTING
-            words = "; ".join(filter(None, self._waits.values()))
-            self._report(Readiness(False, health, f"running; {words}" if words else "", self._primary))
+            message = "; ".join(filter(None, self._waits.values()))
+            self._report(Readiness(False, health, f"running; {message}" if message else "", self._primary))

@@ -83,8 +83,8 @@ class DataGuard:
             except StorageFailure as error:
                 if not isinstance(cause := error.__cause__ or error, Missing) or self._is_booting(task_id):
                     raise
-                if (words := describe_missing(volume, str(cause))) != told:
-                    progress(told := words)
+                if (message := describe_missing(volume, str(cause))) != told:
+                    progress(told := message)
             with trio.move_on_after(RETRY_S):
                 await changed.wait()
 

@@ -106,12 +106,12 @@ class LogWatch:
             for each in (each for each in watched.matches if each.holds(now_s)):
                 rule, task = each.rule, each.task
                 often = f"{rule.count} log lines within {duration_text(int(each.within_s * 1000))} match"
-                words = often if rule.count > 1 else f"the log of {task.meta.name} matches"
+                message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
                 yield Symptom(
                     alert=rule.name,
                     subject_id=service_id,
                     task_id=task.meta.id,
-                    reason=f"{words} {rule.log_pattern[:200]}",
+                    reason=f"{message} {rule.log_pattern[:200]}",
                     advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
                     log_lines=map(sanitize_log_line, each.lines),
                 )

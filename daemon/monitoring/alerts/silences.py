@@ -87,8 +87,8 @@ def _matching_scopes(store: Store, target: str, short: bool) -> Iterator[tuple[s
             if target in ((stored.meta.name,) if short else (stored.meta.id, name_of(stored))):
                 tenant = "" if kind is objects.Node else tenant_of(stored)
                 subject = "" if kind is objects.App else name_of(stored)
-                words = f"{kind_name_of(stored)} {name_of(stored)} ({stored.meta.id})"
-                yield words, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
+                description = f"{kind_name_of(stored)} {name_of(stored)} ({stored.meta.id})"
+                yield description, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
     for alert in store.table(Alert) if short else ():
         if _has_id(alert, target) or (
             target == alert.subject and alert.subject_kind in ("cluster", "maintenance", "account")

@@ -95,7 +95,7 @@ class HostCheck:
             "volumes": context.volumes(),
             "containerd_error": context.runtime.error,
             "drift": [
-                (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
+                (now_s - at, message) for at, message in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
             "path_problems": [each.message for each in self._failing_paths() if each.kind in FAILING_PATH_KINDS],
             "upstreams": upstreams,

@@ -36,16 +36,16 @@ async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -
     status = context.member.status()
     others = {peer.node_id: peer for peer in status.peers if peer.node_id in status.voters}
     if wanted is None:
-        words = f"{context.node_name(context.identity.node_id)} goes on leading: no other voter took over"
+        message = f"{context.node_name(context.identity.node_id)} goes on leading: no other voter took over"
     elif wanted.meta.id not in others:
         raise Refused(f"{wanted.meta.name} has no vote, so it cannot lead: `fairway raft status`", Kind.NOT_POSSIBLE)
     elif not others[wanted.meta.id].connected:
         raise Refused(f"{wanted.meta.name} cannot lead: it is not connected to the leader", Kind.NOT_POSSIBLE)
     else:
-        words = f"{wanted.meta.name} did not take over; see the leader's log, and try again"
+        message = f"{wanted.meta.name} did not take over; see the leader's log, and try again"
     leader = await context.leadership.hand_over(wanted.meta.id if wanted is not None else "")
     if not leader:
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        raise Refused(message, Kind.NOT_POSSIBLE)
     return leader
 
 

@@ -97,7 +97,7 @@ class EventFile:
             ("+unix_ms <= ?", max(wanted.until_unix_ms, 0)),
             ("warning = ?", wanted.warnings),
             ("notable = ?", wanted.notable),
-            *(("instr(words, ?)", word) for word in (wanted.service.casefold(), *wanted.words)),
+            *(("instr(words, ?)", word) for word in (wanted.service.casefold(), *wanted.terms)),
         ]
         if wanted.since_unix_ms and (newest_first or start is None):
             first = "select min(+revision) from events indexed by by_time where unix_ms >= ?"

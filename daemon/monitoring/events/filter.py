@@ -27,7 +27,7 @@ class EventFilter:
     until_unix_ms: int = 0
     warnings: bool = False
     notable: bool = False
-    words: tuple[str, ...] = ()  # case-folded
+    terms: tuple[str, ...] = ()  # case-folded
 
     def matches(self, event: Event) -> bool:
         return (
@@ -40,7 +40,7 @@ class EventFilter:
             and self.subject_id in ("", event.subject_id)
             and (event.warning or not self.warnings)
             and (not self.notable or is_notable(event))
-            and all(word in search_text(event) for word in self.words)
+            and all(word in search_text(event) for word in self.terms)
         )
 
 

@@ -88,8 +88,8 @@ def _message(change: Change) -> list[EventDetails]:
         case "volumes":
             return _volume_or_trash(cast(objects.Volume | None, before), cast(objects.Volume | None, after))
         case "backup_targets" if isinstance(before, BackupTarget) and isinstance(after, BackupTarget):
-            if words := _backups(before.status, after.status):
-                return words
+            if details := _backups(before.status, after.status):
+                return details
         case "clusters" if isinstance(before, objects.Cluster) and isinstance(after, objects.Cluster):
             return _rotation(before.rotation, after.rotation)
         case "regions" if isinstance(before, Region) and isinstance(after, Region) and before.state != after.state:
@@ -123,13 +123,13 @@ def _rotation(before: Rotation, after: Rotation) -> list[EventDetails]:
 def _task(before: objects.Task | None, after: objects.Task | None) -> list[EventDetails]:
     if after is None:
         return []
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     state = after.status.state
     was = before.status.state if before is not None else objects.TASK_STATE_UNSPECIFIED
     if state == objects.TASK_STATE_PENDING:
         said = before.status.message if before is not None else ""
         if after.status.message and after.status.message != said:
-            words.append(("pending", after.status.message, True))
+            details.append(("pending", after.status.message, True))
     elif state != was and state in _TASK_ACTIONS:
         bad = state in (objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST) or (
             state == objects.TASK_STATE_EXITED
@@ -137,52 +137,52 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
             and after.desired == objects.DESIRED_STATE_RUNNING
         )
         over = state in (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
-        words.append((_TASK_ACTIONS[state], end_reason(after) if over else after.status.message, bad))
+        details.append((_TASK_ACTIONS[state], end_reason(after) if over else after.status.message, bad))
     if before is not None and before.status.ready != after.status.ready and state == objects.TASK_STATE_RUNNING:
-        words.append(("ready", "", False) if after.status.ready else ("unready", after.status.message, True))
+        details.append(("ready", "", False) if after.status.ready else ("unready", after.status.message, True))
     if is_primary(after) and not (before is not None and is_primary(before)):
-        words.append(("promoted", "it passes the primary probe", False))
+        details.append(("promoted", "it passes the primary probe", False))
     elif before is not None and is_primary(before) and not after.status.primary and state == was:
-        words.append(("demoted", "it no longer passes the primary probe", not after.hand_over_unix_ms))
+        details.append(("demoted", "it no longer passes the primary probe", not after.hand_over_unix_ms))
     told = before is None or before.desired != after.desired
     if told and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
-        words.append(("stopping", after.desired_message, False))
-    return words
+        details.append(("stopping", after.desired_message, False))
+    return details
 
 
 def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None) -> list[EventDetails]:
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     was_named, is_now_named = (each is not None and is_named(each) for each in (before, after))
     if was_named != is_now_named:
-        words.append((CREATED if is_now_named else REMOVED, "", False))
+        details.append((CREATED if is_now_named else REMOVED, "", False))
     elif before is not None and after is not None and is_listed(before) and is_listed(after):
-        words += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
+        details += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
     known = {each.id: each.record for each in entries_of(before or objects.Volume())}
     for entry in entries_of(after or objects.Volume()):
         record, earlier = entry.record, known.get(entry.id, Trashed())
         if record.end in _TRASH_ENDS and not earlier.end:
             action, how = _TRASH_ENDS[record.end]
-            words.append((action, f"entry {entry.id} of the trash {how}", record.end == Trashed.END_EVICTED))
+            details.append((action, f"entry {entry.id} of the trash {how}", record.end == Trashed.END_EVICTED))
         elif record.HasField("size_bytes") and not earlier.HasField("size_bytes") and not entry.is_going:
-            words.append(("trashed", f"{entry.terms.reason}; to get the data back: {undo_command(entry.id)}", False))
-    return words
+            details.append(("trashed", f"{entry.terms.reason}; to get the data back: {undo_command(entry.id)}", False))
+    return details
 
 
 def _volume(before: objects.Volume, after: objects.Volume) -> list[EventDetails]:
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     if after.failover != before.failover:
-        words.append(("failed-over", format_failover(after.failover), True))
+        details.append(("failed-over", format_failover(after.failover), True))
     elif before.HasField("move") and after.node_id == before.move.node_id:
-        words.append(("moved", "", False))
+        details.append(("moved", "", False))
     elif after.failure.message not in ("", before.failure.message):
-        words.append(("failed", after.failure.message, True))
+        details.append(("failed", after.failure.message, True))
     was, now = ({each.kind: each for each in side.problems if each.level} for side in (before, after))
     for kind, problem in now.items():
         if kind not in was:
-            words.append(("failed" if problem.failure else "degraded", problem.message, True))
+            details.append(("failed" if problem.failure else "degraded", problem.message, True))
     if not after.removing:
-        words += [(RECOVERED, f"resolved: {each.message}", False) for kind, each in was.items() if kind not in now]
-    return words
+        details += [(RECOVERED, f"resolved: {each.message}", False) for kind, each in was.items() if kind not in now]
+    return details
 
 
 def _backups(before: BackupStatus, after: BackupStatus) -> list[EventDetails]:
@@ -194,26 +194,28 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Event
         return [("removed", "", False)]
     if before is None:
         return [("joined", after.address, False)]
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     if before.state != after.state:
         if after.state == objects.NODE_STATE_DOWN:
-            words.append(("down", after.state_message, True))
+            details.append(("down", after.state_message, True))
         elif after.state == objects.NODE_STATE_SILENT:
-            words.append(("silent", after.state_message, True))
+            details.append(("silent", after.state_message, True))
         elif after.state == objects.NODE_STATE_READY:
-            words.append(("ready", after.state_message, bool(after.state_message)))
+            details.append(("ready", after.state_message, bool(after.state_message)))
     if before.availability != after.availability:
         name = objects.Availability.Name(after.availability).removeprefix("AVAILABILITY_").lower()
-        words.append((name, "", False))
+        details.append((name, "", False))
     if before.voter != after.voter:
-        words.append(("voter", "has a vote now" if after.voter else "has no vote any more", False))
+        details.append(("voter", "has a vote now" if after.voter else "has no vote any more", False))
     if before.address != after.address:
-        words.append(("moved", f"from {before.address} to {after.address}", False))
+        details.append(("moved", f"from {before.address} to {after.address}", False))
     if is_unreachable(before) != is_unreachable(after):
-        words.append(("unreachable", UNREACHABLE_MESSAGE, True) if is_unreachable(after) else ("reachable", "", False))
+        details.append(
+            ("unreachable", UNREACHABLE_MESSAGE, True) if is_unreachable(after) else ("reachable", "", False)
+        )
     if has_running_copy(after) and not has_running_copy(before):
-        words.append(("copied", copy_text(after), True))
-    return words
+        details.append(("copied", copy_text(after), True))
+    return details
 
 
 def _service(before: objects.Service | None, after: objects.Service | None) -> list[EventDetails]:
@@ -223,23 +225,23 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
         return [("created", _format_scale(after.spec), False)]
     if after.removing and not before.removing:
         return [("removing", "its tasks are being stopped", False)]
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     if before.stopped != after.stopped:
-        words.append(("stopped" if after.stopped else "started", "by an operator", False))
+        details.append(("stopped" if after.stopped else "started", "by an operator", False))
     if before.generation != after.generation:
-        words.append(("updated", f"version {after.generation}", False))
+        details.append(("updated", f"version {after.generation}", False))
     if before.rollout.state != after.rollout.state or before.generation != after.generation:
-        words += _rollout(after)
+        details += _rollout(after)
     if after.traffic.switched and not before.traffic.switched:
-        words.append(("switched", f"traffic goes to version {after.traffic.generation}", False))
+        details.append(("switched", f"traffic goes to version {after.traffic.generation}", False))
     if before.spec.replicas != after.spec.replicas:
         by_load = before.autoscaling.changed_unix_ms != after.autoscaling.changed_unix_ms
         why = f" ({after.autoscaling.changed_message})" if by_load else ""
-        words.append(("scaled", f"{_format_scale(before.spec)} -> {_format_scale(after.spec)}{why}", False))
-    if not words and (_is_reconfigured(before.spec, after.spec) or before.meta.labels != after.meta.labels):
-        words.append(("reconfigured", "its tasks keep running", False))
-    words += _runs(before, after)
-    return words
+        details.append(("scaled", f"{_format_scale(before.spec)} -> {_format_scale(after.spec)}{why}", False))
+    if not details and (_is_reconfigured(before.spec, after.spec) or before.meta.labels != after.meta.labels):
+        details.append(("reconfigured", "its tasks keep running", False))
+    details += _runs(before, after)
+    return details
 
 
 def _is_reconfigured(before: objects.ServiceSpec, after: objects.ServiceSpec) -> bool:
@@ -252,18 +254,18 @@ def _is_reconfigured(before: objects.ServiceSpec, after: objects.ServiceSpec) ->
 
 def _runs(before: objects.Service, after: objects.Service) -> list[EventDetails]:
     known = {run.number: run.outcome for run in before.runs}
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     for run in after.runs:
         if run.number not in known and run.number > before.run_count:
-            words.append(("run", f"run {run.number} began", False))
+            details.append(("run", f"run {run.number} began", False))
         if run.outcome and known.get(run.number, objects.JobRun.OUTCOME_NONE) != run.outcome:
             outcome = objects.JobRun.Outcome.Name(run.outcome).removeprefix("OUTCOME_").lower()
             why = f": {run.message}" if run.message else ""
             failed = run.outcome == objects.JobRun.OUTCOME_FAILED
-            words.append(
+            details.append(
                 (f"run-{outcome}", f"run {run.number}, {run.succeeded} of {run.wanted} completed{why}", failed)
             )
-    return words
+    return details
 
 
 def _format_scale(spec: objects.ServiceSpec) -> str:
@@ -291,15 +293,15 @@ def _rollout(service: objects.Service) -> list[EventDetails]:
 def _maintenance(before: Maintenance | None, after: Maintenance) -> list[EventDetails]:
     if before is None:
         return [("started", f"by {after.started_by}", False)]
-    words: list[EventDetails] = []
+    details: list[EventDetails] = []
     for old, host in zip(before.hosts, after.hosts, strict=True):
         if old.state != host.state and host.steps:
             state = MaintenanceHost.State.Name(host.state).removeprefix("STATE_").lower()
-            words.append((f"host-{state}", f"{host.name}: {host.message}".removesuffix(": "), host.failure))
+            details.append((f"host-{state}", f"{host.name}: {host.message}".removesuffix(": "), host.failure))
     if before.state != after.state:
         failed = after.state == Maintenance.STATE_PAUSED and not after.paused_by_operator
-        words.append((Maintenance.State.Name(after.state).removeprefix("STATE_").lower(), after.message, failed))
-    return words
+        details.append((Maintenance.State.Name(after.state).removeprefix("STATE_").lower(), after.message, failed))
+    return details
 
 
 def _image(before: objects.Image | None, after: objects.Image | None) -> list[EventDetails]:

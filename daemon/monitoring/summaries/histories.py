@@ -81,7 +81,7 @@ async def event_page(archive: EventArchive, store: Store, access: Access, query:
         since_unix_ms=query.since_unix_ms,
         until_unix_ms=query.until_unix_ms,
         warnings=query.problems,
-        words=search_terms(query),
+        terms=search_terms(query),
     )
     found, rest = await newest_events(archive, store, access, wanted, limit_of(query), start)
     page = SummaryPage(next=_event_key(rest) if rest is not None else "")
@@ -104,7 +104,7 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
     store = index.store
     await index.catch_up()
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
-    page, words, looked_at, last_key = SummaryPage(), search_terms(query), 0, ""
+    page, terms, looked_at, last_key = SummaryPage(), search_terms(query), 0, ""
     async for key, identifier in Yielder(_records_after(index, query.after)):
         if len(page.rows) == limit_of(query) or looked_at == EXAMINED_MAX:
             page.next = last_key
@@ -115,7 +115,7 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
             continue
         if query.id not in ("", *(each.id for each in record.objects)) or not is_shown(store, access, request, record):
             continue
-        if not words or contains_terms(words, record_line(record)):
+        if not terms or contains_terms(terms, record_line(record)):
             page.rows.append(_audit_row(key, record))
     return page
 

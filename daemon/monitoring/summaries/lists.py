@@ -93,26 +93,26 @@ class ListBuilder:
 
     async def _nodes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words, node_id = search_terms(query), self._node_id(query)
+        terms, node_id = search_terms(query), self._node_id(query)
         async for node in Yielder(self._named(objects.Node, query)):
             meta = node.meta
             if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
                 continue
-            if not words or contains_terms(words, meta.name, meta.id, node.address, *_labels(meta)):
+            if not terms or contains_terms(terms, meta.name, meta.id, node.address, *_labels(meta)):
                 found.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
         return found
 
     async def _apps(self, query: Query) -> list[Match]:
-        words = search_terms(query)
+        terms = search_terms(query)
         return [
             (_key(app), partial(self._app_row, app))
             async for app in Yielder(self._named(objects.App, query))
-            if contains_terms(words, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
+            if contains_terms(terms, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
         ]
 
     async def _services(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words = search_terms(query)
+        terms = search_terms(query)
         async for service in Yielder(self._named(objects.Service, query)):
             meta = service.meta
             if query.service not in ("", meta.name) or (query.problems and not self._has_problem(service)):
@@ -120,29 +120,29 @@ class ListBuilder:
             if query.rolling and service.rollout.state in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE):
                 continue
             name, image = f"{service.app}/{meta.name}", service.spec.container.image
-            if not words or contains_terms(words, name, meta.id, image, *_labels(meta)):
+            if not terms or contains_terms(terms, name, meta.id, image, *_labels(meta)):
                 found.append((_key(service), partial(self._service_row, service)))
         return found
 
     async def _volumes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words, node_id = search_terms(query), self._node_id(query)
+        terms, node_id = search_terms(query), self._node_id(query)
         async for volume in Yielder([*filter(is_listed, self._named(objects.Volume, query))]):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue
-            if contains_terms(words, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
+            if contains_terms(terms, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
                 found.append((_key(volume), partial(self._volume_row, volume)))
         return found
 
     async def _routes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words = search_terms(query)
+        terms = search_terms(query)
         async for view in Yielder(list_routes(self.store, RouteNames(self.store))):
             row = _route_row(view)
             if query.app not in ("", row.app) or query.service not in ("", row.route.service):
                 continue
-            if (row.problem or not query.problems) and contains_terms(words, row.name, view.host + row.route.path):
+            if (row.problem or not query.problems) and contains_terms(terms, row.name, view.host + row.route.path):
                 found.append((key_of(view.host, identifier=view.name), partial(_route_row, view)))
         return found
 
@@ -155,18 +155,18 @@ class ListBuilder:
             if query.app in ("", service.app) and query.service in ("", service.meta.name)
         )
         matches: list[Match] = []
-        total, words, after = 0, search_terms(query), query.after
+        total, terms, after = 0, search_terms(query), query.after
         async for prefix, service in Yielder(services):
             tally = self.tallies.of(service)
             if query.problems and not tally.troubled_count:
                 continue
             on_page = len(matches) <= limit_of(query) and prefix >= after[: len(prefix)]
-            if not (on_page or words or query.problems or chosen is not None):
+            if not (on_page or terms or query.problems or chosen is not None):
                 total += tally.task_count - (0 if query.ended else tally.history_count)
                 continue
             tasks = self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]
             async for task in Yielder(tasks):
-                if self._is_wanted(task, query, words):
+                if self._is_wanted(task, query, terms):
                     total += 1
                     if on_page and (key := _task_key(prefix, task)) > after:
                         matches.append((key, partial(self._task_row, task)))
@@ -183,14 +183,14 @@ class ListBuilder:
                 chosen.setdefault(task.service_id, []).append(task)
         return chosen
 
-    def _is_wanted(self, task: objects.Task, query: Query, words: tuple[str, ...]) -> bool:
+    def _is_wanted(self, task: objects.Task, query: Query, terms: tuple[str, ...]) -> bool:
         if (not (query.ended or query.id) and is_history(task)) or (query.problems and not task_problem(task)):
             return False
-        if not words:
+        if not terms:
             return True
         meta, host = task.meta, self._node_name(task.node_id)
         return contains_terms(
-            words, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image
+            terms, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image
         )
 
     # ---- their rows -----------------------------------------------------------------------------------

@@ -48,9 +48,9 @@ def search_terms(query: Query) -> tuple[str, ...]:
     return tuple(query.search.casefold().split())
 
 
-def contains_terms(words: tuple[str, ...], *texts: str) -> bool:
+def contains_terms(terms: tuple[str, ...], *texts: str) -> bool:
     text = " ".join(texts).casefold()
-    return all(word in text for word in words)
+    return all(word in text for word in terms)
 
 
 def key_of(*names: str, identifier: str) -> str:

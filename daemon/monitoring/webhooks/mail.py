@@ -148,10 +148,10 @@ def _run_session(connection: socket.socket, server: Server, mail: Mail) -> Deliv
 
 
 def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
-    words = said if isinstance(said, str) else said.decode(errors="replace")
+    text = said if isinstance(said, str) else said.decode(errors="replace")
     problem = f"{host} refuses {what} with status {code}" if code > 0 else f"{host} does not speak SMTP"
     return DeliveryResult(
-        problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=words
+        problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=text
     )
 
 

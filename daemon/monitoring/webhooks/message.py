@@ -69,12 +69,12 @@ class Message:
     def title(self, cluster: str) -> str:
         if self.alerts:
             first, *others = self.firing or self.resolved
-            words = f"[{(self.severity if self.firing else RESOLVED).upper()}] {name_of(first)}"
-            words += f" and {len(others)} more" if others else ""
-            words += ", by removal" if all(each.subject_removed for each in self.alerts) else ""
+            text = f"[{(self.severity if self.firing else RESOLVED).upper()}] {name_of(first)}"
+            text += f" and {len(others)} more" if others else ""
+            text += ", by removal" if all(each.subject_removed for each in self.alerts) else ""
         else:
-            words = event_line(self.events[0]) if len(self.events) == 1 else plural(len(self.events), EVENT)
-        return one_line(words, TITLE_CHARACTERS_MAX) + (f" ({one_line(cluster, 63)})" if cluster else "")
+            text = event_line(self.events[0]) if len(self.events) == 1 else plural(len(self.events), EVENT)
+        return one_line(text, TITLE_CHARACTERS_MAX) + (f" ({one_line(cluster, 63)})" if cluster else "")
 
     def lines(self) -> Iterator[str]:
         """Yields the lines of the text, the most important first."""

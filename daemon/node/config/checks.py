@@ -135,11 +135,11 @@ def _pools(pools: tuple[Any, ...]) -> str | None:
     return "two pools have the same path" if len({pool.path for pool in pools}) < len(pools) else None
 
 
-def _pattern(pattern: str, words: str) -> Mapping[str, Callable[[Any], str | None]]:
+def _pattern(pattern: str, description: str) -> Mapping[str, Callable[[Any], str | None]]:
     expression = re.compile(pattern)
 
     def check(value: str) -> str | None:
-        return None if expression.fullmatch(value) else f"{value!r} is not {words}"
+        return None if expression.fullmatch(value) else f"{value!r} is not {description}"
 
     return _as_metadata(check)
 

@@ -133,8 +133,8 @@ def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list
     least_ms = abs(ahead_ms) - uncertain_ms
     if least_ms < (CLOCK_SKEW_ENDS_MS if holding else CLOCK_SKEW_MS):
         return []
-    words = "ahead of" if ahead_ms > 0 else "behind"
-    return [NodeCondition(kind=CLOCK, message=f"the clock is seconds or more {words} the leader's")]
+    direction = "ahead of" if ahead_ms > 0 else "behind"
+    return [NodeCondition(kind=CLOCK, message=f"the clock is seconds or more {direction} the leader's")]
 
 
 def blocking_conditions(node: Node) -> list[str]:

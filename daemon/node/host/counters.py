@@ -85,15 +85,18 @@ def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
 
 def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tuple[str, DeviceCounters]]:
     """Yields the counters of whole disks. Partitions, loop, RAID and mapper devices would count bytes twice."""
-    for words in map(str.split, text.splitlines()):
-        if len(words) < 13 or words[2].startswith("loop"):
+    for fields in map(str.split, text.splitlines()):
+        if len(fields) < 13 or fields[2].startswith("loop"):
             continue
-        if (folder / words[2].replace("/", "!") / "device").exists():
-            reads, read, writes, written, busy_ms = (int(words[at]) for at in (3, 5, 7, 9, 12))
-            yield words[2], DeviceCounters(reads, read * _SECTOR_BYTES, writes, written * _SECTOR_BYTES, busy_ms / 1000)
+        if (folder / fields[2].replace("/", "!") / "device").exists():
+            reads, read, writes, written, busy_ms = (int(fields[at]) for at in (3, 5, 7, 9, 12))
+            yield (
+                fields[2],
+                DeviceCounters(reads, read * _SECTOR_BYTES, writes, written * _SECTOR_BYTES, busy_ms / 1000),
+            )
 
 
 def _after(text: str, start: str) -> int:
     """Returns the first number on the line that begins with `start`, or 0."""
-    words = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
-    return int(words[0]) if words and words[0].isdecimal() else 0
+    fields = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
+    return int(fields[0]) if fields and fields[0].isdecimal() else 0

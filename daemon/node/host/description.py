@@ -108,9 +108,9 @@ def total_memory_bytes(root: Path = _ROOT) -> int:
     except OSError:
         return 0
     for line in lines:
-        words = line.split()
-        if len(words) >= 2 and words[0] == "MemTotal:" and words[1].isdecimal():
-            return int(words[1]) * 1024
+        fields = line.split()
+        if len(fields) >= 2 and fields[0] == "MemTotal:" and fields[1].isdecimal():
+            return int(fields[1]) * 1024
     return 0
 
 

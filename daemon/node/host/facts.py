@@ -110,9 +110,9 @@ def memory_bytes() -> tuple[int, int]:
     """Returns (available, total) from proc_meminfo(5), with 0 for a missing value."""
     values = {}
     for line in text_or_empty("/proc/meminfo").splitlines():
-        words = line.split()
-        if len(words) >= 2 and words[1].isdecimal():
-            values[words[0]] = int(words[1]) * 1024
+        fields = line.split()
+        if len(fields) >= 2 and fields[1].isdecimal():
+            values[fields[0]] = int(fields[1]) * 1024
     return values.get("MemAvailable:", 0), values.get("MemTotal:", 0)
 
 
@@ -145,8 +145,8 @@ def forwarding() -> bool:
 
 def process_memory_bytes() -> int:
     """Returns the resident memory of this process (proc_pid_statm(5))."""
-    words = text_or_empty("/proc/self/statm").split()
-    return int(words[1]) * os.sysconf("SC_PAGE_SIZE") if len(words) > 1 else 0
+    fields = text_or_empty("/proc/self/statm").split()
+    return int(fields[1]) * os.sysconf("SC_PAGE_SIZE") if len(fields) > 1 else 0
 
 
 async def silent_upstreams(servers: Sequence[str]) -> list[str]:
@@ -188,9 +188,9 @@ def write_error(folder: Path) -> str:
 
 def stalled(text: str, line: str, window: str) -> float:
     """Parses the fraction of time stalled from a /proc/pressure file. Returns 0 if the value is missing."""
-    for words in map(str.split, text.splitlines()):
-        if words and words[0] == line:
-            for each in words[1:]:
+    for fields in map(str.split, text.splitlines()):
+        if fields and fields[0] == line:
+            for each in fields[1:]:
                 name, _, value = each.partition("=")
                 if name == window:
                     return float(value) / 100

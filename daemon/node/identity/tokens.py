@@ -46,17 +46,17 @@ def create(
     token_id: str, name: str, role: objects.NodeRole.ValueType, expires_unix_ms: int, ca_sha256: bytes
 ) -> tuple[objects.JoinToken, str]:
     """Returns the object to store and the text to show once. `name` may be empty. Raises Refused for a bad role."""
-    words = [word for word, value in _ROLES_BY_NAME.items() if value == role]
-    if not words:
+    names = [word for word, value in _ROLES_BY_NAME.items() if value == role]
+    if not names:
         raise Refused("a join token needs a role: voter or worker")
     secret = secrets.token_bytes(SECRET_BYTES)
     token = objects.JoinToken(
-        meta=objects.Meta(id=token_id, name=name or f"{words[0]}-{token_id[:6]}", tenant="default", format=1),
+        meta=objects.Meta(id=token_id, name=name or f"{names[0]}-{token_id[:6]}", tenant="default", format=1),
         secret_sha256=hashlib.sha256(secret).digest(),
         role=role,
         expires_unix_ms=expires_unix_ms,
     )
-    text = "-".join(("fairway", words[0], token_id, base32.encode(secret), base32.encode(ca_sha256)))
+    text = "-".join(("fairway", names[0], token_id, base32.encode(secret), base32.encode(ca_sha256)))
     return token, text
 
 

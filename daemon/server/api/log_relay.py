@@ -69,8 +69,8 @@ class LogRelay:
         if log_search.is_asked(self._request.search):
             self._search = await _checked(self._request)
             if len(found) > TASKS_MAX:
-                words = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
-                await self._send(self._notice(found[0], words, incomplete=True))
+                message = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
+                await self._send(self._notice(found[0], message, incomplete=True))
         if self._request.follow:
             await self._follow(targets, tasks)
         else:
@@ -127,8 +127,8 @@ class LogRelay:
                 send, receive = trio.open_memory_channel[host.LogChunk](0)
                 nursery.start_soon(self._feed, task, send)
                 answer_s_max = FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX
-                words = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
-                silent = None if going_on else self._notice(task, f"the log ends here: {words}", incomplete=True)
+                message = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
+                silent = None if going_on else self._notice(task, f"the log ends here: {message}", incomplete=True)
                 sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
             await merge(sources, self._send_merged)
             nursery.cancel_scope.cancel()
@@ -201,9 +201,9 @@ class LogRelay:
         if read_unix_ms is not None:
             ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
 
-    def _notice(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
+    def _notice(self, task: objects.Task, message: str, *, incomplete: bool = False) -> host.LogChunk:
         """Returns a notice for the operator, as a log line without a time."""
-        line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
+        line = host.LogLine(standard_error=True, text=f"fairway: {message}".encode())
         chunk = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])
         chunk.searched = self._search is not None
         chunk.incomplete = incomplete and chunk.searched

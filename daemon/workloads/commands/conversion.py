@@ -31,8 +31,8 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
             change_storage(draft, volume, asked)
             continue
         home, new = nodes[volume.node_id], Volume(meta=volume.meta, storage=asked)
-        if words := conversion_obstacle(draft, volume, asked):
-            raise Refused(f"volume {full_name(volume)} cannot be converted: {words}", Kind.NOT_POSSIBLE)
+        if message := conversion_obstacle(draft, volume, asked):
+            raise Refused(f"volume {full_name(volume)} cannot be converted: {message}", Kind.NOT_POSSIBLE)
         claims.claim_folder(volume, home)
         pool = draft.pools.reserve(home, new)
         volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=asked, pool=pool))

@@ -119,8 +119,8 @@ def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
     return known[name]
 
 
-def _refusal(volume: Volume, words: str) -> Refused:
-    return Refused(f"volume {full_name(volume)} {words}", Kind.NOT_POSSIBLE)
+def _refusal(volume: Volume, message: str) -> Refused:
+    return Refused(f"volume {full_name(volume)} {message}", Kind.NOT_POSSIBLE)
 
 
 def _nodes(store: Store) -> dict[str, Node]:
@@ -251,8 +251,8 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         group.fail_over(target)
     else:
         risk = ", and if that host still runs, both write until its lease runs out" if claims.is_leased(volume) else ""
-        words = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
-        raise _refusal(volume, f"cannot be handed over, because its host fails. {words}")
+        message = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
+        raise _refusal(volume, f"cannot be handed over, because its host fails. {message}")
 
 
 def _reset(draft: Draft, volume: Volume) -> None:

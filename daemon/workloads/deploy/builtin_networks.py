@@ -59,5 +59,5 @@ def _use_host_network(name: str, spec: objects.ServiceSpec) -> list[str]:
     published = [port for port in spec.ports if port.published]
     for port in published:
         spec.ports.remove(port)
-    words = f"service {name}: ports has no effect in the host's network, which opens all ports of the service there"
-    return [words] if published else []
+    message = f"service {name}: ports has no effect in the host's network, which opens all ports of the service there"
+    return [message] if published else []

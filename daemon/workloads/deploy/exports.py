@@ -18,7 +18,7 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
     ask, askers = HostAccess(EXPORT), (Requester.deploying(store, tenant, app.name, name) for name in names)
     if lacking := [each for each in askers if not may_export(store, each)]:
-        problems = [f"  service {each.service} wants to {ask.words}" for each in lacking]
+        problems = [f"  service {each.service} wants to {ask.description}" for each in lacking]
         commands = [f"  {ask.command(each)}" for each in lacking]
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)

@@ -47,7 +47,7 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
         deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
         for ask in _not_allowed(store, asker, app.services[name]):
             if deployed is None or ask.value not in deployed.spec.floating_addresses:
-                problems.append(f"  service {name} wants to {ask.words}")
+                problems.append(f"  service {name} wants to {ask.description}")
                 commands.append(f"  {ask.command(asker)}")
     if problems:
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]

@@ -64,17 +64,17 @@ def note_images(
     """Adds image information to `reply`. A plan lists what the deploy will build (`to_build`) and pull, and warns
     only of images that neither provides. The deploy itself (`to_build` is None) warns of all that are still missing."""
     to_pull: set[str] = set()
-    for name, image, words, policy in _images(app):
+    for name, image, description, policy in _images(app):
         if image in (to_build or ()):
             continue
         missing = find(image) is None
         if missing and policy == objects.PULL_POLICY_NEVER:
             reply.warnings.append(
-                f"service {name}: {words} is not in the cluster, and is never pulled: load it with "
+                f"service {name}: {description} is not in the cluster, and is never pulled: load it with "
                 "`fairway image load FILE`"
             )
         elif missing and to_build is None:
-            reply.warnings.append(f"service {name}: {words} is not in the cluster yet; tasks wait until it is")
+            reply.warnings.append(f"service {name}: {description} is not in the cluster yet; tasks wait until it is")
         elif to_build is not None and (missing or policy == objects.PULL_POLICY_ALWAYS):
             to_pull.add(image)
     reply.images_to_build.extend(sorted(set(to_build or ())))
@@ -84,7 +84,7 @@ def note_images(
 def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] | None, find: FindImage) -> None:
     """Raises Refused where an image is not from a registry that the tenant is limited to."""
     tenant = app.tenant or DEFAULT_TENANT
-    for name, image, words, policy in _images(app):
+    for name, image, description, policy in _images(app):
         if image in (to_build or ()):
             origin = LOCAL_REGISTRY
         elif found := find(image):
@@ -93,7 +93,7 @@ def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] 
             continue  # it is checked when it comes
         else:
             origin = repository_of(image)
-        check_origin(store, tenant, f"service {name}: {words}", origin)
+        check_origin(store, tenant, f"service {name}: {description}", origin)
 
 
 def _images(app: control.AppSpec) -> Iterator[tuple[str, str, str, int]]:

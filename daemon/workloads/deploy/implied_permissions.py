@@ -83,7 +83,7 @@ def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[
     """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
     for each in implied_lacking(store, app, name):
         asker = Requester.deploying(store, app.tenant, app.name, name)
-        yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
+        yield f"it wants to {each.ask.description}; a new service would need `{each.ask.command(asker)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
@@ -96,8 +96,8 @@ def check_debug(store: Store, task: objects.Task) -> None:
         asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
     if lacking := denied_on_node(node, asked, asker, permissions_of(store)):
-        words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
-        raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
+        needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
+        raise Refused(f"the task's host does not let a container for debugging {needed}", Kind.DENIED)
 
 
 def deployed_specs(store: Store, asker: Requester) -> Specs:

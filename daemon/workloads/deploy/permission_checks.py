@@ -62,11 +62,11 @@ def check_permissions(
         spec, asker = app.services[name], replace(of_app, service=name)
         node, lacking = _best(nodes, spec, asker, permissions)
         for ask in lacking:
-            missing.append(f"service {name} wants to {ask.words}")
+            missing.append(f"service {name} wants to {ask.description}")
             allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
         for each in implied_lacking(store, app, name):
             if not each.tolerated:
-                missing.append(f"service {name} wants to {each.ask.words}")
+                missing.append(f"service {name} wants to {each.ask.description}")
                 allowing.append((each.ask, asker, ""))
     if not missing:
         return
@@ -129,7 +129,7 @@ def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterato
     decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
     for ask in asked:
         if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
-            yield f"it may {ask.words}, as may every service until `fairway allow limit {KIND_NAMES[ask.kind]}`"
+            yield f"it may {ask.description}, as may every service until `fairway allow limit {KIND_NAMES[ask.kind]}`"
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:

@@ -27,7 +27,7 @@ def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
     """Returns the warnings sorted by service, followed by those that cover several services."""
     found: list[str] = []
     for name in sorted(app.services):
-        found += [f"service {name}: {words}" for words in _of_service(store, app, name)]
+        found += [f"service {name}: {message}" for message in _of_service(store, app, name)]
     if len(store.table(objects.Node)) > 1 and any(spec.container.mounts for spec in app.services.values()):
         found += _of_new_volumes(store, app, changed=False)
         found += _of_new_volumes(store, app, changed=True)

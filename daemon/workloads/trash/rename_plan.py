@@ -39,8 +39,8 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
             transfers.remove(transfer)
             mark_removed(draft, draft.edit(source))
         elif has_held_data(target) and not request.replace:
-            words = f"volume {transfer.full_name} exists; with --replace its data go to the trash"
-            raise Refused(words, Kind.CONFLICT)
+            message = f"volume {transfer.full_name} exists; with --replace its data go to the trash"
+            raise Refused(message, Kind.CONFLICT)
     reply = plan_transfers(draft, transfers, SECRET_CHOICE_RESTORE if request.app else request.secrets, reseal)
     for transfer, restored in zip(transfers, reply.restored, strict=True):
         restored.source = transfer.source.origin
@@ -58,8 +58,8 @@ def _as_entry(draft: Draft, volume: Volume) -> Entry:
 def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     volume = find_volume(draft.store, request.old_name, exact=True)
     for service, _ in users_of(draft, volume):
-        words = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
-        raise Refused(f"{words}; run `fairway down` first, or deploy without that volume", Kind.NOT_POSSIBLE)
+        message = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
+        raise Refused(f"{message}; run `fairway down` first, or deploy without that volume", Kind.NOT_POSSIBLE)
     app, _, name = request.new_name.rpartition("/")
     family = volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app)))
     return [

@@ -86,8 +86,8 @@ def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: b
         if not has_held_data(entry.volume):
             raise Refused(f"the host of entry {entry.id} has not set it aside yet; start that host", Kind.NOT_POSSIBLE)
         if entry.volume.search.restored:
-            words = f"the data of entry {entry.id} have not been found since the cluster was restored"
-            raise Refused(f"{words}; join or remove the hosts that are down in `fairway host ls`", Kind.NOT_POSSIBLE)
+            message = f"the data of entry {entry.id} have not been found since the cluster was restored"
+            raise Refused(f"{message}; join or remove the hosts that are down in `fairway host ls`", Kind.NOT_POSSIBLE)
     return plan_transfers(draft, transfers, request.secrets, reseal)
 
 
@@ -281,8 +281,8 @@ class _Restoring:
     def _create(self, transfer: Transfer) -> Volume:
         draft = self._draft
         if _stays_anonymous(transfer) or (transfer.is_undo and in_trash(transfer.source.volume)):
-            words = f"entry {transfer.source.id} needs the volume {transfer.full_name}, which is gone"
-            raise Refused(f"{words}; restore that first, or name another with --into", Kind.NOT_POSSIBLE)
+            message = f"entry {transfer.source.id} needs the volume {transfer.full_name}, which is gone"
+            raise Refused(f"{message}; restore that first, or name another with --into", Kind.NOT_POSSIBLE)
         if not transfer.app:
             return new_volume(draft, transfer.key[0], transfer.name)
         asked = VolumeTarget(app=transfer.app, volume=transfer.name)

@@ -77,8 +77,8 @@ def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.No
         target = None if isinstance(candidate, str) else scheduler.place(candidate).node
         if target is None or target.meta.id == source.meta.id:
             return False
-        words = BLOCKING[blocking_conditions(source)[0]][0]
-        begin_move(draft, service, task.slot, target, f"{source.meta.name} has {words}")
+        reason = BLOCKING[blocking_conditions(source)[0]][0]
+        begin_move(draft, service, task.slot, target, f"{source.meta.name} has {reason}")
         return True
 
     youngest_first = sorted(there, key=age_key, reverse=True)

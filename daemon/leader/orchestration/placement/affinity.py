@@ -77,9 +77,11 @@ class AffinityRules:
         for guard in self._guards:
             counts = guard.tasks.by_group(guard.same)[self._hosts.groups(guard.same)[0]]
             where = _where(guard.same)
-            words = f"a task of {guard.service}, which keeps {self._service} away{where}"
+            reason = f"a task of {guard.service}, which keeps {self._service} away{where}"
             remedy = f"move {guard.service} elsewhere, or remove its anti_affinity"
-            yield Filter(Refusal(f"guard {guard.service}{where}", f"has {words}", f"have {words}", remedy), counts > 0)
+            yield Filter(
+                Refusal(f"guard {guard.service}{where}", f"has {reason}", f"have {reason}", remedy), counts > 0
+            )
 
     def preference_scores(self) -> Numbers:
         """Returns, by host, the sum of the weights of the preferences that it meets."""
@@ -115,24 +117,24 @@ class AffinityRules:
 
     def _bound_filter(self) -> Filter:
         tasks = "task" if self._per_node_max == 1 else "tasks"
-        words = f"{self._per_node_max} {tasks} of the service, as many as one host may have"
+        reason = f"{self._per_node_max} {tasks} of the service, as many as one host may have"
         remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
         refuses = self.own.other_slots_by_host(self._slot) >= self._per_node_max
-        return Filter(Refusal("bound", f"has {words}", f"have {words}", remedy, hindrance=PER_NODE_MAX), refuses)
+        return Filter(Refusal("bound", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX), refuses)
 
     def _required_filter(self, affinity: objects.Affinity) -> Filter:
         flags = self._near_flags(affinity)
         where = _where(topology_keys(affinity))
         if affinity.anti:
-            words = f"a task of {affinity.service}{where}"
+            reason = f"a task of {affinity.service}{where}"
             remedy = f"move {affinity.service} elsewhere, or make the anti_affinity optional"
-            return Filter(Refusal(f"near {affinity.service}{where}", f"has {words}", f"have {words}", remedy), flags)
-        words = f"no task of {affinity.service}{where}"
+            return Filter(Refusal(f"near {affinity.service}{where}", f"has {reason}", f"have {reason}", remedy), flags)
+        reason = f"no task of {affinity.service}{where}"
         remedy = f"run a task of {affinity.service} there, or make the affinity optional"
         refuses = ~flags
         if affinity.service == self._service and not flags.any():
             refuses = flags  # the first task of a service with affinity to itself may go anywhere
-        return Filter(Refusal(f"far {affinity.service}{where}", f"has {words}", f"have {words}", remedy), refuses)
+        return Filter(Refusal(f"far {affinity.service}{where}", f"has {reason}", f"have {reason}", remedy), refuses)
 
     def _near_flags(self, affinity: objects.Affinity) -> Flags:
         keys = topology_keys(affinity)

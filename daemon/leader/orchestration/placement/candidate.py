@@ -169,9 +169,9 @@ def _reserved_hosts(
         stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
         if stored is not None and stored.node_id in nodes and slot != task.slot:
             homes.setdefault(stored.node_id, set()).add(slot)
-    words = "the data of as many members as one host may have"
+    reason = "the data of as many members as one host may have"
     remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
-    why = Refusal("reserved", f"has {words}", f"have {words}", remedy, hindrance=PER_NODE_MAX)
+    why = Refusal("reserved", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX)
     return tuple(
         (host, why) for host, slots in homes.items() if len(slots) >= spec.placement.per_node_max and slots - running
     )
@@ -273,10 +273,10 @@ def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
     missing = next((slot for slot in range(1, task.slot) if not is_there(slot)), None)
     if missing is None:
         return ""
-    words = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
+    reason = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
     if not any(map(assigned, draft.tasks_of(task.service_id, (task.slot,)))):
-        return words
+        return reason
     service = draft.get(objects.Service, task.service_id)
     if service is not None and service.spec.stateful.unordered_restarts:
         return ""
-    return f"{words}; `stateful: {{restart: unordered}}` lets a task restart out of turn"
+    return f"{reason}; `stateful: {{restart: unordered}}` lets a task restart out of turn"

@@ -73,12 +73,12 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     elif node.availability == objects.AVAILABILITY_DRAINING:
         found.append(state_refusal("draining", "`fairway host activate {host}`"))
     for kind in blocking_conditions(node):
-        words, remedy = BLOCKING[kind]
-        found.append(Refusal(kind, *_has(words), remedy))
+        reason, remedy = BLOCKING[kind]
+        found.append(Refusal(kind, *_has(reason), remedy))
     missing = node.description.missing_features
     if missing:
-        words = ", ".join(missing)
-        found.append(Refusal(f"lacks {words}", f"lacks {words}", f"lack {words}", f"give {{host}} {words}"))
+        reason = ", ".join(missing)
+        found.append(Refusal(f"lacks {reason}", f"lacks {reason}", f"lack {reason}", f"give {{host}} {reason}"))
     return tuple(found)
 
 
@@ -116,8 +116,8 @@ def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
     for port in ports:
         column, listening = hosts.column(("listens", port), partial(_listens, port))
         if True in listening:
-            words = f"port {port_text(port)} in use by a program of the host"
-            refusal = Refusal(words, *_has(words), f"stop what listens on {port_text(port)} on {{host}}")
+            reason = f"port {port_text(port)} in use by a program of the host"
+            refusal = Refusal(reason, *_has(reason), f"stop what listens on {port_text(port)} on {{host}}")
             filters.append(Filter(refusal, column == listening.index(True)))
     return filters
 
@@ -149,19 +149,19 @@ def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequen
     for port in ports:
         taken = np.zeros(hosts.count, dtype=np.bool_)
         taken[hosts.hosts_with(port)] = True
-        words = f"port {port_text(port)} taken by another task"
+        reason = f"port {port_text(port)} taken by another task"
         remedy = f"stop the task on {{host}} that publishes {port_text(port)}, or publish another port"
-        yield Filter(Refusal(words, *_has(words), remedy, hindrance=PORT_TAKEN), taken, room=True)
+        yield Filter(Refusal(reason, *_has(reason), remedy, hindrance=PORT_TAKEN), taken, room=True)
     if memory_bytes:
         free = hosts.memory_free_bytes
-        words = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
+        reason = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
         remedy = f"have {bytes_text(memory_bytes)} of memory free on {{host}}, or reserve less"
-        yield Filter(Refusal("memory", *_has(words), remedy), free < memory_bytes, free, room=True)
+        yield Filter(Refusal("memory", *_has(reason), remedy), free < memory_bytes, free, room=True)
     if cpu_millis:
         free = hosts.cpu_free_millis
-        words = f"less than {cpu_text(cpu_millis)} left to reserve"
+        reason = f"less than {cpu_text(cpu_millis)} left to reserve"
         remedy = f"have {cpu_text(cpu_millis)} free on {{host}}, or reserve less"
-        yield Filter(Refusal("cpu", *_has(words), remedy), free < cpu_millis, free, room=True)
+        yield Filter(Refusal("cpu", *_has(reason), remedy), free < cpu_millis, free, room=True)
     remedy = "stop tasks on {host}, or add a host"
     full = hosts.addresses_free <= 0
     yield Filter(Refusal("address", *_has("no address left for another task"), remedy), full, room=True)
@@ -212,13 +212,13 @@ def _architecture_filters(hosts: Hosts, needs: str) -> Iterator[Filter]:
     column, values = hosts.column("architecture", lambda node: node.description.architecture)
     for number, has in enumerate(values):
         if has and has != needs:
-            words = f"the architecture {has} (the image is for {needs})"
-            refusal = Refusal(f"architecture {has}", *_has(words), f"load an image for {has}")
+            reason = f"the architecture {has} (the image is for {needs})"
+            refusal = Refusal(f"architecture {has}", *_has(reason), f"load an image for {has}")
             yield Filter(refusal, column == number)
 
 
-def _has(words: str) -> tuple[str, str]:
-    return f"has {words}", f"have {words}"
+def _has(reason: str) -> tuple[str, str]:
+    return f"has {reason}", f"have {reason}"
 
 
 def _listens(port: HostPort, node: objects.Node) -> bool:
@@ -275,8 +275,8 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
     held = np.zeros(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
         held[row] = not lacking[row] and hosts.devices.allot(row, requests) is None
-    words = f"have {_asked(requests)} left, as tasks hold them"
-    refusal = Refusal("devices held", f"does not {words}", f"do not {words}", _REMEDY, hindrance=DEVICES_HELD)
+    reason = f"have {_asked(requests)} left, as tasks hold them"
+    refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _REMEDY, hindrance=DEVICES_HELD)
     yield Filter(refusal, held, room=True, told=lambda row: _with_holders(hosts, row, requests, refusal, tenant))
 
 
@@ -284,9 +284,9 @@ _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
 
 
 def _filter(requests: Requests, lacks: Flags) -> Filter:
-    words = f"have {_asked(requests)}"
+    reason = f"have {_asked(requests)}"
     remedy = "give {host} such a device with a CDI specification (`fairway host show {host}` lists those it has)"
-    return Filter(Refusal(f"devices {_asked(requests)}", f"does not {words}", f"do not {words}", remedy), lacks)
+    return Filter(Refusal(f"devices {_asked(requests)}", f"does not {reason}", f"do not {reason}", remedy), lacks)
 
 
 def _lacking(hosts: Hosts, requests: Requests) -> Flags:
@@ -307,8 +307,8 @@ def _with_holders(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, 
         for name, holders in hosts.devices.holders_of(row, requests)
     ]
     more = [f"{len(found) - DEVICES_SHOWN_MAX} more"] if len(found) > DEVICES_SHOWN_MAX else []
-    words = f"{refusal.verb_one}: {', '.join(found[:DEVICES_SHOWN_MAX] + more)}"
-    return replace(refusal, verb_one=words)
+    reason = f"{refusal.verb_one}: {', '.join(found[:DEVICES_SHOWN_MAX] + more)}"
+    return replace(refusal, verb_one=reason)
 
 
 # Which hosts lack the runtime that a task asks for by name.
@@ -321,9 +321,9 @@ def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[
         return
     column, has = hosts.column(f"runtime {wanted}", lambda node: wanted in (node.description.runtimes or (RUNC,)))
     if False in has:
-        words = f"no runtime {wanted}"
+        reason = f"no runtime {wanted}"
         remedy = f"install {wanted} on {{host}}, and name it in containerd.runtimes of its fairwayd.toml"
-        yield Filter(Refusal(words, f"has {words}", f"have {words}", remedy), column == has.index(False))
+        yield Filter(Refusal(reason, f"has {reason}", f"have {reason}", remedy), column == has.index(False))
 
 
 # Which hosts do not allow what a task asks of them.
@@ -341,6 +341,6 @@ def permission_filters(
     column, lacking = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
     for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
         refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]
-        words = f"let it {ask.words}"
+        reason = f"let it {ask.description}"
         remedy = f"`{ask.command(asker, '{host}')}`"
-        yield Filter(Refusal(words, f"does not {words}", f"do not {words}", remedy), refuses)
+        yield Filter(Refusal(reason, f"does not {reason}", f"do not {reason}", remedy), refuses)

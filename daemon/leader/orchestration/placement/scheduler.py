@@ -215,8 +215,8 @@ class Scheduler:
             if candidate.node_id and host != tied:
                 refusals.insert(0, Refusal("other", "has a task of its own", "have tasks of their own"))
             elif tied is not None and host != tied:
-                words = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
-                refusals.insert(0, Refusal("volume", f"does {words}", f"do {words}"))
+                reason = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
+                refusals.insert(0, Refusal("volume", f"does {reason}", f"do {reason}"))
             found.append((self.hosts.nodes[host], refusals))
         return found
 

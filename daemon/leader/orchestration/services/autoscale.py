@@ -168,8 +168,8 @@ def format_loads(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
     return [
         objects.LoadMeasured(
             what=load.measure.what,
-            of_task="" if load.average is None else load.measure.words(load.average),
-            target=load.measure.words(load.measure.target),
+            of_task="" if load.average is None else load.measure.format_value(load.average),
+            target=load.measure.format_value(load.measure.target),
             percent=0 if load.average is None else _percent(load),
         )
         for load in loads
@@ -189,7 +189,7 @@ def _percent(load: Load) -> int:
 def _because(load: Load) -> str:
     average = load.average or 0.0
     known = sum(value is not None for value in load.values)
-    words = load.measure.words
-    text = f"{load.measure.what} of a task is {words(average)}"
-    text += f", {_percent(load)}% of the target {words(load.measure.target)}"
+    format_value = load.measure.format_value
+    text = f"{load.measure.what} of a task is {format_value(average)}"
+    text += f", {_percent(load)}% of the target {format_value(load.measure.target)}"
     return text if known == len(load.values) else f"{text} (known of {known} of {len(load.values)})"

@@ -29,7 +29,7 @@ class Measure:
     what: str
     target: float
     read: Read
-    words: Callable[[float], str]
+    format_value: Callable[[float], str]
     metric: objects.ScrapedMetric | None = None  # set for a scraped metric
 
 

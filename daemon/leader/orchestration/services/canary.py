@@ -52,8 +52,8 @@ def evaluate_canary(
         return _unknown(known, check.metric, f"{name} is known of {len(values)} of {len(fresh)} new tasks")
     if not check.HasField("of"):
         average, most = sum(values) / len(values), check.max_millionths / MILLION
-        words = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
-        return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, words)
+        message = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
+        return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, message)
     wholes = [value for load in known if (value := value_in(load, check.of)) is not None]
     if len(wholes) < len(fresh):
         return _unknown(known, check.of, f"{check.of.name} is known of {len(wholes)} of {len(fresh)} new tasks")
@@ -62,13 +62,13 @@ def evaluate_canary(
             objects.CHECK_STATE_UNSPECIFIED, f"{check.of.name} of the new tasks is 0: they have nothing to do"
         )
     share = sum(values) / sum(wholes)
-    words = f"{name} of the new tasks is {100 * share:.3g}% of {check.of.name}"
-    words += f", and may be {100 * check.max_millionths / MILLION:.3g}%"
+    message = f"{name} of the new tasks is {100 * share:.3g}% of {check.of.name}"
+    message += f", and may be {100 * check.max_millionths / MILLION:.3g}%"
     return CanaryVerdict(
-        objects.CHECK_STATE_BAD if share * MILLION > check.max_millionths else objects.CHECK_STATE_GOOD, words
+        objects.CHECK_STATE_BAD if share * MILLION > check.max_millionths else objects.CHECK_STATE_GOOD, message
     )
 
 
-def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, words: str) -> CanaryVerdict:
+def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, message: str) -> CanaryVerdict:
     problem = next((found for load in known if (found := problem_in(load, metric))), "")
-    return CanaryVerdict(objects.CHECK_STATE_UNSPECIFIED, words + (f": {problem}" if problem else ""))
+    return CanaryVerdict(objects.CHECK_STATE_UNSPECIFIED, message + (f": {problem}" if problem else ""))

@@ -196,21 +196,21 @@ def handle_failures(
     action = limits.config.failure_action
     if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= limits.config.max_failure_millionths * slots:
         return False
-    words = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
+    message = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
-        edited.rollout.reverting, edited.rollout.message = True, words
+        edited.rollout.reverting, edited.rollout.message = True, message
         return True
     edited.rollout.state = Rollout.STATE_FAILED
-    edited.rollout.message = words
+    edited.rollout.message = message
     return False
 
 
-def set_waiting_message(draft: Draft, service: objects.Service, words: str) -> None:
+def set_waiting_message(draft: Draft, service: objects.Service, message: str) -> None:
     """Sets the rollout's message to say why it keeps an old task for now."""
     rollout = service.rollout
     is_going = rollout_unfinished(service) and rollout.state == objects.Rollout.STATE_GOING
     if is_going and not (rollout.back_to or rollout.reverting):
-        draft.edit(service).rollout.message = words
+        draft.edit(service).rollout.message = message
 
 
 def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, counts: RolloutProgress) -> bool:

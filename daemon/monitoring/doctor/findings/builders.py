@@ -31,7 +31,7 @@ def shown_note(check: str, message: str, advice: str) -> Finding:
     return Finding(level=FINDING_LEVEL_INFO, check=check, message=message, advice=advice, always_shown=True)
 
 
-def format_list(words: Sequence[str]) -> str:
+def format_list(items: Sequence[str]) -> str:
     """Joins the first few items of a list and says how many more there are."""
-    more = len(words) - LIST_ITEMS_MAX
-    return "; ".join(words[:LIST_ITEMS_MAX]) + (f"; and {more} more" if more > 0 else "")
+    more = len(items) - LIST_ITEMS_MAX
+    return "; ".join(items[:LIST_ITEMS_MAX]) + (f"; and {more} more" if more > 0 else "")

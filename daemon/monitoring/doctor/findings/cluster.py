@@ -305,9 +305,11 @@ def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
             versions.setdefault(version, []).append(names[node.meta.id])
     if len(versions) < 2:
         return []
-    words = "; ".join(f"{version}: {format_list(sorted(hosts))}" for version, hosts in sorted(versions.items()))
+    summary = "; ".join(f"{version}: {format_list(sorted(hosts))}" for version, hosts in sorted(versions.items()))
     return [
-        warning("versions", f"hosts run different versions of Fairway ({words})", f"finish the upgrade: {Page.UPGRADE}")
+        warning(
+            "versions", f"hosts run different versions of Fairway ({summary})", f"finish the upgrade: {Page.UPGRADE}"
+        )
     ]
 
 

@@ -131,10 +131,10 @@ def host_findings(facts: HostFacts) -> list[Finding]:
     ]
 
 
-def format_drift(words: Sequence[str]) -> list[str]:
+def format_drift(differences: Sequence[str]) -> list[str]:
     """Lists each difference once with its count. Devices come first, since losing one also removes its routes."""
-    counts = Counter(words)
-    devices = {each for each in words if isinstance(each, Difference) and each.kind == DEVICE}
+    counts = Counter(differences)
+    devices = {each for each in differences if isinstance(each, Difference) and each.kind == DEVICE}
     ranked = sorted(counts, key=lambda each: (each not in devices, -counts[each]))
     return [f"{each} ({counts[each]} times)" if counts[each] > 1 else each for each in ranked]
 
@@ -278,7 +278,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
         )
     if facts.network_error:
         yield error("network", facts.network_error, "fix the reported problem; fairwayd retries automatically")
-    if facts.drift and all(isinstance(words, Difference) and words.kind == DNS for _, words in facts.drift):
+    if facts.drift and all(isinstance(message, Difference) and message.kind == DNS for _, message in facts.drift):
         yield warning(
             "data plane",
             f"this host's name server did not answer in time, last {facts.drift[-1][0]:.0f} s ago",
@@ -290,7 +290,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             "data plane",
             f"{count} differences between kernel and desired network were repaired within the last "
             f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
-            f"{format_list(format_drift([words for _, words in facts.drift]))}",
+            f"{format_list(format_drift([message for _, message in facts.drift]))}",
             "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
     for problem in facts.path_problems:

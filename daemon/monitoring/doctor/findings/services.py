@@ -268,8 +268,8 @@ class ServiceHealth:
         if self.now_unix_ms - moved_unix_ms < limit_ms:
             return None
         why = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
-        words = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
-        return self._trouble(words.removesuffix(": "), advice, task, moved_unix_ms)
+        message = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
+        return self._trouble(message.removesuffix(": "), advice, task, moved_unix_ms)
 
     def _stuck_canary(self, advice: str) -> ServiceProblem | None:
         """Reports a step whose wait is long over, and whose check does not pass."""
@@ -279,8 +279,8 @@ class ServiceHealth:
         due_unix_ms = rollout.settled_unix_ms + sum(step.wait_ms for step in steps[rollout.step : rollout.step + 1])
         if self.now_unix_ms - due_unix_ms < ROLLOUT_STALLED_MS_MAX:
             return None
-        words = f"the check of its canary has not passed for {duration_text(ROLLOUT_STALLED_MS_MAX)}"
-        return self._trouble(f"{words}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
+        message = f"the check of its canary has not passed for {duration_text(ROLLOUT_STALLED_MS_MAX)}"
+        return self._trouble(f"{message}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
 
     def _trouble(self, message: str, advice: str, task: objects.Task | None, since_unix_ms: int = 0) -> ServiceProblem:
         return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task, since_unix_ms)

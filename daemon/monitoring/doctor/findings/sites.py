@@ -62,8 +62,8 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
             yield error(CHECK, f"[{section}] listens only on {address}, which other sites do not reach", advice)
     far = sorted((node for node in facts.nodes if path_between(own, node, True) is not Path.DIRECT), key=_voters_first)
     if not facts.connected and not facts.problem and far and far[0].voter:
-        words = f"no leader answers; {far[0].meta.name} is reached {format_path(own, far[0], facts.relay)}"
-        yield warning(CHECK, words, path_advice(own, far[0], facts.relay))
+        message = f"no leader answers; {far[0].meta.name} is reached {format_path(own, far[0], facts.relay)}"
+        yield warning(CHECK, message, path_advice(own, far[0], facts.relay))
     kinds = ([node for node in far if path_between(own, node, True) is path] for path in Path)
     if paths := [_format_kind(facts, nodes) for nodes in kinds if nodes]:
         yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {format_list(paths)}")

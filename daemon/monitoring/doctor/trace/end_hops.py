@@ -94,7 +94,7 @@ def name(walk: HopRecorder, where: str, target: Target, here: PathObservation, p
 
 def _no_address(walk: HopRecorder, where: str, target: Target, code: str, policy: Verdict) -> None:
     if target.kind != NAME and not policy.allowed:
-        walk.fail("name", where, f"{target.name} is not known there ({code}): {policy.words}", policy.advice)
+        walk.fail("name", where, f"{target.name} is not known there ({code}): {policy.message}", policy.advice)
     elif target.kind == SERVICE and not target.backends:
         walk.fail("name", where, f"{target.name} has no address: {_unready(target)}", _unready_advice(target))
     elif target.kind == NAME:
@@ -133,7 +133,7 @@ def balancer(walk: HopRecorder, where: str, target: Target, here: PathObservatio
 def _unready(target: Target) -> str:
     if not target.unready:
         return "it has no tasks"
-    words = []
+    parts = []
     for task in target.unready:
         state = objects.TaskState.Name(task.status.state)[11:].lower()
         if task.status.health == objects.HEALTH_UNHEALTHY:
@@ -149,8 +149,8 @@ def _unready(target: Target) -> str:
             state = "is one of several primaries" if has_rival else "is the primary, but gets no new connections"
         elif task.status.state == objects.TASK_STATE_RUNNING:
             state = "runs, and does not listen on every port that it declares"
-        words.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
-    return format_list(words)
+        parts.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
+    return format_list(parts)
 
 
 def _unready_advice(target: Target) -> str:
@@ -160,9 +160,9 @@ def _unready_advice(target: Target) -> str:
 def policy(walk: HopRecorder, where: str, verdict: Verdict) -> None:
     """Records whether policy allows the packets."""
     if verdict.allowed:
-        walk.ok("policy", where, verdict.words)
+        walk.ok("policy", where, verdict.message)
     else:
-        walk.fail("policy", where, verdict.words, verdict.advice)
+        walk.fail("policy", where, verdict.message, verdict.advice)
 
 
 def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, there: PathObservation) -> None:

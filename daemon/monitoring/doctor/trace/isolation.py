@@ -22,7 +22,7 @@ class Verdict:
     """Says whether packets may pass, by which rule, and what would change that."""
 
     allowed: bool
-    words: str
+    message: str
     advice: str = ""
 
 
@@ -112,5 +112,5 @@ def _named(network_id: str, networks: Mapping[str, objects.Network]) -> str:
 
 
 def _list(ids: Collection[str], networks: Mapping[str, objects.Network]) -> str:
-    words = sorted(_named(each, networks) for each in ids)
-    return "no network" if not words else f"network{'s' if len(words) > 1 else ''} {', '.join(words)}"
+    names = sorted(_named(each, networks) for each in ids)
+    return "no network" if not names else f"network{'s' if len(names) > 1 else ''} {', '.join(names)}"

@@ -167,8 +167,8 @@ def sites(
         latency, mtu_bytes = milliseconds(found.underlay.latency_seconds), found.overlay_large.size_bytes
         walk.ok("sites", where, f"{who} answers in {latency} {how}; MTU {mtu_bytes}")
     else:
-        words = f"{who} does not answer {how}{format_filters(here.other_filters)}"
-        walk.fail("sites", where, words, path_advice(own, node, relay))
+        message = f"{who} does not answer {how}{format_filters(here.other_filters)}"
+        walk.fail("sites", where, message, path_advice(own, node, relay))
 
 
 def overlay(

@@ -112,7 +112,7 @@ def order(
             network.replaces = _certificate_id(replaces_pem)
         placed = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
         for pending in (each.body for each in placed.authorizations if each.body.status != messages.STATUS_VALID):
-            challenge = _offered(pending, CHALLENGES.words(kind))
+            challenge = _offered(pending, CHALLENGES.format_value(kind))
             proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
             if kind == CHALLENGE_KIND_DNS:
                 records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, proof))

@@ -67,8 +67,8 @@ def choose(
     if request.snapshot:
         found = [each for each in snapshots if each.id.startswith(request.snapshot)]
         if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS:
-            words = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
-            raise Refused(words, Kind.NOT_FOUND)
+            message = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
+            raise Refused(message, Kind.NOT_FOUND)
         return found[0]
     whole = [each for each in snapshots if not each.incomplete and (request.cluster or not each.foreign)]
     if request.at_unix_ms:
@@ -86,11 +86,11 @@ def choose(
     if not whole and (foreign := [each for each in snapshots if each.foreign]) and not request.cluster:
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
     if not whole:
-        words = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
+        message = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
         reset = f"; to start empty: `fairway volume reset {name}`" * (
             lacks_data(volume) and not (snapshots or request.target)
         )
-        raise Refused(words + reset, Kind.NOT_FOUND)
+        raise Refused(message + reset, Kind.NOT_FOUND)
     return whole[-1]
 
 
@@ -193,8 +193,8 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
     for service, hooks in hooks_of(draft.store, volume):
         runs = service.spec.replicas and not service.stopped and not is_global(service.spec)
         if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
-            words = f"volume {full_name(volume)} has no task that could load its dump"
-            raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
+            message = f"volume {full_name(volume)} has no task that could load its dump"
+            raise Refused(f"{message}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
 
 
 def _check_not_hidden(draft: Draft, volume: Volume) -> None:
@@ -231,13 +231,13 @@ def _waits_for_service(store: Store, volume: Volume) -> bool:
 def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
     name = full_name(volume)
     if is_running(volume):
-        words = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        message = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
+        raise Refused(message, Kind.NOT_POSSIBLE)
     if is_changing(volume):
         raise Refused(f"volume {name} {CHANGING}", Kind.NOT_POSSIBLE)
     if is_orphaned(volume, nodes) and not volume.HasField("search"):
-        words = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        message = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
+        raise Refused(message, Kind.NOT_POSSIBLE)
     if not volume.HasField("search") or replace:
         return
     finds = volume.search.finds
@@ -335,8 +335,10 @@ def _is_staged(
         raise Refused("a recipe loads its dump into a new database, so --in-place does not apply")
     whole = empty or bool(snapshot.files_id)
     if recipe and not whole:
-        words = "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        message = (
+            "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
+        )
+        raise Refused(message, Kind.NOT_POSSIBLE)
     return whole and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL
 
 

@@ -55,8 +55,8 @@ class ControlGarbage:
                 answers.append(answer)
             except Exception as error:
                 details = getattr(error, "details", None)  # gRPC errors have it
-                words = (details() if callable(details) else "") or str(error)
-                silent.append(f"{node.meta.name}: {words}")
+                message = (details() if callable(details) else "") or str(error)
+                silent.append(f"{node.meta.name}: {message}")
 
         await ask_each({node.meta.id: node for node in nodes}.values(), one)
         return sorted(answers, key=lambda answer: answer.node), sorted(silent)

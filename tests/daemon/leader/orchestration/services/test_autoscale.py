@@ -230,7 +230,7 @@ def test_loads_are_of_slots_and_of_tasks_that_serve() -> None:
     cpu, connections = loads_of(made, tasks, loads)
     assert (cpu.measure.target, cpu.values) == (500.0, [200.0, 100.0, None, 100.0])
     assert connections.values == [6.0, 3.0, None, 3.0]
-    assert cpu.measure.words(300.0) == "0.3 CPU"
+    assert cpu.measure.format_value(300.0) == "0.3 CPU"
     made.spec.resources.cpu_reserved_millis = 200  # goes before the limit
     assert loads_of(made, tasks, {})[0].measure.target == 100.0
     made.traffic.generation, made.traffic.switched = 2, False
