@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from cli.failure import EXIT_USAGE, CommandFailed, raise_all
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.servers import requirements
 from cli.shipping.own_wheel import own_wheel, require_current, version_of
 from cli.transport import ssh
@@ -320,7 +320,7 @@ class _Installation:
             if key == "step":
                 _show(self.server.url, value)
                 self.shown_s = now_s
-        elapsed = words.exact_duration(max(round(now_s - self.began_s), 1) * 1000)
+        elapsed = humanize.exact_duration(max(round(now_s - self.began_s), 1) * 1000)
         if self.script.status is not None:
             server = _started(self.server, self.script, self.facts)
             _show(server.url, f"installed in {elapsed}")

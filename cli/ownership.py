@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.failure import EXIT_OTHER_PROJECT, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 from cli.questions import agrees, has_terminal
 from proto import control_pb2
 
@@ -13,7 +13,7 @@ Change = control_pb2.ServiceChange
 def removed(plan: control_pb2.PlanAppReply) -> list[str]:
     """Returns a line for each service that the deploy would remove."""
     return [
-        f"- service {change.service}: {words.plural(change.replicas_before, 'task')} stopped"
+        f"- service {change.service}: {humanize.plural(change.replicas_before, 'task')} stopped"
         for change in plan.changes
         if change.action == Change.REMOVE
     ]

@@ -9,7 +9,7 @@ import grpc
 
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
 from spec.formatting import in_tenant
@@ -108,4 +108,4 @@ def _subject(problem: CurrentProblem) -> str:
 
 
 def _state(state: HealthState.ValueType) -> str:
-    return words.enum(HealthState.DESCRIPTOR, state)
+    return humanize.enum(HealthState.DESCRIPTOR, state)

@@ -7,7 +7,7 @@ from typing import TextIO
 
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.stages import Line, Progress
 from cli.transport.call_errors import is_unimplemented
@@ -79,18 +79,18 @@ def describe_pull(reply: control_pb2.PullImageReply) -> str:
     if reply.present:
         return f"{reply.name} is up to date ({reply.manifest_digest})"
     size_bytes = sum(layer.size_bytes for layer in reply.layers)
-    return f"Pulled {reply.name} ({words.size(size_bytes)}, {reply.manifest_digest})"
+    return f"Pulled {reply.name} ({humanize.size(size_bytes)}, {reply.manifest_digest})"
 
 
 def _whole(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]:
     done_bytes = sum(layer.size_bytes if layer.here else layer.done_bytes for layer in reply.layers)
     size_bytes = sum(layer.size_bytes for layer in reply.layers)
-    return (Line(image, "going", f"pulled {words.size(done_bytes)} of {words.size(size_bytes)}"),)
+    return (Line(image, "going", f"pulled {humanize.size(done_bytes)} of {humanize.size(size_bytes)}"),)
 
 
 def _line(layer: control_pb2.LayerProgress) -> Line:
     name = layer.digest.removeprefix("sha256:")[:DIGEST_LENGTH]
-    size = words.size(layer.size_bytes)
+    size = humanize.size(layer.size_bytes)
     if layer.here:
         return Line(name, "done", size)
-    return Line(name, "going", f"{words.size(layer.done_bytes)} of {size}")
+    return Line(name, "going", f"{humanize.size(layer.done_bytes)} of {size}")

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 from cli.failure import CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 from cli.printing.plain_text import harmless
 from proto.objects_pb2 import Volume
 
@@ -30,8 +30,8 @@ def confirm_deleting(operation: str, volumes: Sequence[Volume], to_trash: bool =
     if not volumes:
         return
     names = sorted(harmless("/".join(filter(None, (volume.app, volume.meta.name)))) for volume in volumes)
-    heading = f"This deletes {words.plural(len(names), 'volume')} with all data:"
+    heading = f"This deletes {humanize.plural(len(names), 'volume')} with all data:"
     if to_trash:
-        heading = f"This moves {words.plural(len(names), 'volume')} with all data to the trash:"
+        heading = f"This moves {humanize.plural(len(names), 'volume')} with all data to the trash:"
     if not agrees("\n  ".join([heading, *names]) + ("\nRemove?" if to_trash else "\nDelete?")):
         raise CommandFailed(operation, "nothing was removed")

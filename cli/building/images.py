@@ -20,7 +20,7 @@ from cli.building.builders import Builder
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.image_names import whole_names, with_tag
-from cli.printing import words
+from cli.printing import humanize
 from proto import control_pb2
 from proto.control_pb2 import LoadImageRequest
 from proto.objects_pb2 import ImageBuild
@@ -91,7 +91,7 @@ def load(builder: Builder, order: Order, built: str, described: ImageBuild, clus
         first = LoadImageRequest(name=order.image, build=described)
         first.app = described.app
         (image, *_) = image_archives.load(cluster, operation, lambda: _archive(builder, built, operation), first).images
-        print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
+        print(f"Loaded {image.meta.name} ({humanize.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
         digest = image.manifest_digest
     for name in order.further_names:
         _tag(cluster, digest, name, described)

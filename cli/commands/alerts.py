@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.printing.plain_text import harmless
 from proto.alerts_pb2 import (
@@ -64,8 +64,8 @@ def silence(options: argparse.Namespace) -> int:
     return output.print_result(
         options,
         reply,
-        f"Silenced {_matched(reply.silence)} for {words.duration(duration_ms)}; "
-        f"this matches {words.plural(reply.alert_count, 'alert')} now.\n"
+        f"Silenced {_matched(reply.silence)} for {humanize.duration(duration_ms)}; "
+        f"this matches {humanize.plural(reply.alert_count, 'alert')} now.\n"
         f"To end it: fairway alert unsilence {reply.silence.meta.id[:ID_CHARACTERS]}",
     )
 
@@ -79,7 +79,7 @@ def silences(options: argparse.Namespace) -> int:
         lambda entry: (
             entry.meta.id[:ID_CHARACTERS],
             _matched(entry),
-            words.duration(entry.ends_unix_ms - clock.unix_ms()),
+            humanize.duration(entry.ends_unix_ms - clock.unix_ms()),
             entry.created_by,
             entry.comment,
         ),
@@ -114,9 +114,9 @@ def _owner(stored: Alert | Silence) -> str:
 
 
 def _state(alert: Alert) -> str:
-    state = words.enum(Alert.State.DESCRIPTOR, alert.state)
+    state = humanize.enum(Alert.State.DESCRIPTOR, alert.state)
     if alert.state == Alert.STATE_RESOLVED:
-        ago = words.age(alert.resolved_unix_ms, clock.unix_ms())
+        ago = humanize.age(alert.resolved_unix_ms, clock.unix_ms())
         return f"{state} {ago} ago" + (" (removed)" if alert.subject_removed else "")
     return state + (" (silenced)" if alert.silenced_by else " (explained)" if alert.explained_by else "")
 
@@ -127,7 +127,7 @@ def _severity(alert: Alert) -> str:
 
 def _row(alert: Alert, with_tenant: bool = False) -> Sequence[str]:
     subject = in_tenant(alert.subject, alert.meta.tenant if with_tenant else "")
-    since = words.age(alert.since_unix_ms, clock.unix_ms())
+    since = humanize.age(alert.since_unix_ms, clock.unix_ms())
     return alert.meta.id[:ID_CHARACTERS], alert.meta.name, subject, _state(alert), _severity(alert), since, alert.reason
 
 
@@ -136,7 +136,7 @@ def _details(alert: Alert) -> str:
         ("Alert", f"{alert.meta.name} ({alert.meta.id})"),
         ("Subject", f"{noun_of(alert.subject_kind)} {in_tenant(alert.subject, alert.meta.tenant)}"),
         ("State", f"{_state(alert)}, {_severity(alert)}"),
-        ("Since", words.timestamp(alert.since_unix_ms)),
+        ("Since", humanize.timestamp(alert.since_unix_ms)),
         ("Reason", alert.reason),
         ("Advice", alert.advice),
         ("Cause", alert.explained_by and f"alert {alert.explained_by[:ID_CHARACTERS]}"),

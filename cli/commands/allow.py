@@ -7,7 +7,7 @@ import argparse
 from cli.catalogue.permissions import LIMITED
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, permissions_pb2
 from proto.permissions_pb2 import Permission, PermissionView
 
@@ -119,5 +119,5 @@ def _row(view: PermissionView) -> list[str]:
     if permission.limit:
         value = "only those that are named"
     by = "its fairwayd.toml" if view.configured else permission.actor
-    since = f", {words.timestamp(permission.since_unix_ms)}" if permission.since_unix_ms else ""
+    since = f", {humanize.timestamp(permission.since_unix_ms)}" if permission.since_unix_ms else ""
     return [word, value or "-", _target(permission), view.node or "every host", f"{by}{since}"]

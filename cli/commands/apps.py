@@ -12,7 +12,7 @@ from typing import NamedTuple
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, counted, pages, wants_summary
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.problems import app_state, problems_if_known, summaries, warn_of_causes
 from cli.progress.stages import ended, restarts_always
 from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
@@ -50,7 +50,7 @@ def ls(options: argparse.Namespace) -> int:
             f"{view.task_running_count - view.task_unready_count}/{view.task_wanted_count}",
             _jobs_text(view),
             str(view.app.generation),
-            words.age(view.app.meta.updated_unix_ms, now),
+            humanize.age(view.app.meta.updated_unix_ms, now),
             app_state(view, known) + _release_note(view),
         ),
         lambda view: view.app.meta.tenant,
@@ -76,7 +76,7 @@ def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: 
         if hidden := sum(view.app.meta.id not in shown for view in list_apps(cluster)):
             sys.stdout.flush()
             command = f"fairway {options.command_words[0]} --all-tenants"
-            print(f"{words.plural(hidden, 'more app')} in other tenants; see: {command}", file=sys.stderr)
+            print(f"{humanize.plural(hidden, 'more app')} in other tenants; see: {command}", file=sys.stderr)
 
 
 def ps(options: argparse.Namespace) -> int:
@@ -193,7 +193,7 @@ def print_tasks(
             names.get(task.node_id, task.node_id) or "-",
             format_state(task),
             _ready_word(task),
-            words.age(task.status.started_unix_ms or task.meta.created_unix_ms, now),
+            humanize.age(task.status.started_unix_ms or task.meta.created_unix_ms, now),
             task.status.message or task.desired_message,
         ]
         if wide:
@@ -206,7 +206,7 @@ def print_tasks(
 def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> None:
     services = [list(service_tasks) for _, service_tasks in groupby(tasks, key=lambda task: _order(task)[:3])]
     states = counted(map(format_state, tasks)) or "none"
-    print(f"{words.plural(len(tasks), 'task')} of {words.plural(len(services), 'service')}: {states}")
+    print(f"{humanize.plural(len(tasks), 'task')} of {humanize.plural(len(services), 'service')}: {states}")
     rows = []
     for service_tasks in services:
         wanted = (task for task in service_tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
@@ -244,7 +244,7 @@ def _ready_word(task: objects_pb2.Task) -> str:
 def format_state(task: objects_pb2.Task) -> str:
     """Formats a task's state, such as "running (unhealthy)", "exited (3)" or "failed (out of memory)"."""
     status = task.status
-    state = words.enum(objects_pb2.TaskState.DESCRIPTOR, status.state) or "new"
+    state = humanize.enum(objects_pb2.TaskState.DESCRIPTOR, status.state) or "new"
     if status.out_of_memory:
         return f"{state} (out of memory)"
     if ended(task) and status.health == objects_pb2.HEALTH_UNHEALTHY:
@@ -270,7 +270,7 @@ def scale(options: argparse.Namespace) -> int:
             output.warn(warning)
         if options.output != "json":
             name = f"{reply.service.app}/{reply.service.meta.name}"
-            print(f"{name}: {words.plural(reply.service.spec.replicas, 'task')} wanted")
+            print(f"{name}: {humanize.plural(reply.service.spec.replicas, 'task')} wanted")
     if options.output == "json":
         output.print_items(scaled)
     return EXIT_OK

@@ -10,7 +10,7 @@ import time
 from cli.connection import connect
 from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.streams import follow
 from proto import audit_pb2
 from spec.audit import BYTES_MAX, record_fields, record_line, retention_problem
@@ -35,7 +35,7 @@ def audit(options: argparse.Namespace) -> int:
             if options.output == "json":
                 print(json.dumps(record_fields(record)), flush=True)
             else:
-                print(f"{words.timestamp(record.unix_ms)}  {record_line(record)}", flush=True)
+                print(f"{humanize.timestamp(record.unix_ms)}  {record_line(record)}", flush=True)
     if not found and options.output != "json":
         print("No records match.", file=sys.stderr)
     return EXIT_OK
@@ -60,7 +60,7 @@ def retention(options: argparse.Namespace) -> int:
         output.print_json(output.plain(reply))
         return EXIT_OK
     limits = duration_text(reply.retention.age_ms_max), bytes_text(reply.retention.bytes_max)
-    oldest = words.timestamp(reply.oldest_unix_ms) if reply.record_count else "-"
+    oldest = humanize.timestamp(reply.oldest_unix_ms) if reply.record_count else "-"
     row = (*limits, str(reply.record_count), bytes_text(reply.size_bytes), oldest)
     output.print_table(("MAX AGE", "MAX SIZE", "RECORDS", "SIZE", "OLDEST"), [row])
     return EXIT_OK

@@ -15,7 +15,7 @@ from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.system import open_flags
 from proto import control_pb2
@@ -288,11 +288,11 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
             }
         )
         return
-    print(f"{begin} {path} ({words.size(size_bytes)}).")
+    print(f"{begin} {path} ({humanize.size(size_bytes)}).")
     counts = ", ".join(f"{table.replace('_', ' ')}: {count}" for table, count in sorted(contents.counts.items()))
     rows = (
         ("Cluster", f"{header.cluster_name} ({header.cluster_id})"),
-        ("Made", f"{words.timestamp(header.created_unix_ms)} by Fairway {header.fairway_version}"),
+        ("Made", f"{humanize.timestamp(header.created_unix_ms)} by Fairway {header.fairway_version}"),
         ("Revision", str(header.revision)),
         ("Holds", counts),
     )

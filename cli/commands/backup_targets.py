@@ -12,7 +12,7 @@ from cli.commands.volumes.backups import at_unix_ms, connected, follow
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.transport.call_errors import is_denied
 from proto import data_backups_pb2 as messages
 from proto.backup_policy_pb2 import BackupPolicy
@@ -135,8 +135,8 @@ def ls(options: argparse.Namespace) -> int:
             target.location,
             ", ".join(target.tenants) or "-",
             f"{policy.cron} ({format_retention(policy.keep)})" if policy.cron else "-",
-            f"{words.age(status.good.snapshot.unix_ms, now)} ago" if status.HasField("good") else "-",
-            f"{words.age(target.verification.unix_ms, now)} ago" if target.verification.unix_ms else "-",
+            f"{humanize.age(status.good.snapshot.unix_ms, now)} ago" if status.HasField("good") else "-",
+            f"{humanize.age(target.verification.unix_ms, now)} ago" if target.verification.unix_ms else "-",
             status.failure or target.retention_problem or "".join(target.verification.failures[:1]),
         )
 

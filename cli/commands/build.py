@@ -11,7 +11,7 @@ from cli.compose.model import ALL_PROFILES, Choices
 from cli.compose_files import is_file_name, read_model
 from cli.connection import connect
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 
 
 def build(options: argparse.Namespace) -> int:
@@ -35,5 +35,5 @@ def build(options: argparse.Namespace) -> int:
     if options.quiet:
         print("\n".join(sorted(built)))
     else:
-        print(f"Built {words.plural(len(built), 'image')}")
+        print(f"Built {humanize.plural(len(built), 'image')}")
     return EXIT_OK

@@ -15,7 +15,7 @@ from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.printing.plain_text import harmless
 from cli.printing.regions import print_peers
@@ -296,7 +296,7 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
 def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     names = {node.meta.id: node.meta.name for node in reply.nodes}
     down = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
-    total = words.plural(len(reply.nodes), "host")
+    total = humanize.plural(len(reply.nodes), "host")
     voters = ", ".join(sorted(names.get(each, each) for each in reply.voters))
     awaited = [
         node.meta.name
@@ -312,7 +312,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
         ("Revision", str(reply.revision)),
         ("Addresses", _addresses(reply.cluster.network)),
         ("Encryption", _encryption(reply.cluster)),
-        ("Apps", f"{reply.app_count} with {words.plural(reply.service_count, 'service')}"),
+        ("Apps", f"{reply.app_count} with {humanize.plural(reply.service_count, 'service')}"),
         ("Tasks", f"{reply.task_running_count} running, {reply.task_wanted_count} wanted"),
     ]
     if reply.cluster.rehearsal:
@@ -359,7 +359,7 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
     parts = [host.node_name, host.raft_role if host.raft_role not in ("", "none") else "worker"]
     if not host.quorum and host.raft_role not in ("", "none"):
         parts.append("WITHOUT A MAJORITY")
-    parts.append(f"up {words.duration(host.uptime_ms)}")
+    parts.append(f"up {humanize.duration(host.uptime_ms)}")
     if host.message:
         parts.append(host.message)
     print(f"{'This host:':<12}{', '.join(parts)}", flush=True)

@@ -23,7 +23,7 @@ from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
 from cli.ownership import confirm_take_over, from_elsewhere, removed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
 from cli.progress.rollouts import Following
 from cli.pulling import pull_for
@@ -131,7 +131,7 @@ def _announce(
 
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
-    expires = f"; it expires with its volumes at {words.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
+    expires = f"; it expires with its volumes at {humanize.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
     starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not volume.external for volume in spec.volumes.values())
     is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
     return [f"Release {app.release}{expires}", *is_new] if app.release else is_new
@@ -349,14 +349,14 @@ def _change_lines(reply: control_pb2.PlanAppReply, colour: bool, *, with_values:
 
 def _extent(change: control_pb2.ServiceChange) -> str:
     if change.action == control_pb2.ServiceChange.CREATE:
-        return f": {words.plural(change.replicas_after, 'task')}"
+        return f": {humanize.plural(change.replicas_after, 'task')}"
     if change.action == control_pb2.ServiceChange.REMOVE:
-        return f": {words.plural(change.replicas_before, 'task')} stopped"
+        return f": {humanize.plural(change.replicas_before, 'task')} stopped"
     parts = []
     if change.replicas_before != change.replicas_after:
-        parts.append(f"{change.replicas_before} -> {words.plural(change.replicas_after, 'task')}")
+        parts.append(f"{change.replicas_before} -> {humanize.plural(change.replicas_after, 'task')}")
     if change.tasks_replaced:
-        parts.append(f"{words.plural(change.tasks_replaced, 'task')} replaced")
+        parts.append(f"{humanize.plural(change.tasks_replaced, 'task')} replaced")
     return f": {', '.join(parts)}" if parts else ""
 
 

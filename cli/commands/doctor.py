@@ -11,7 +11,7 @@ from cli import contexts
 from cli.connection import Cluster, connect, connect_local
 from cli.credentials import expiry
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import resolve
 from proto import control_pb2, doctor_pb2
 
@@ -134,11 +134,13 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
     if everything:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
-    answered = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
+    answered = f"{humanize.plural(len(reply.hosts_answered), 'host')} answered"
     levels = Counter(level for level, _ in alike.elements())  # an identical finding on several hosts counts once
     broken = levels[doctor_pb2.FINDING_LEVEL_ERROR]
     warnings = levels[doctor_pb2.FINDING_LEVEL_WARNING]
-    summary = "All is well" if not broken and not warnings else f"{broken} broken, {words.plural(warnings, 'warning')}"
+    summary = (
+        "All is well" if not broken and not warnings else f"{broken} broken, {humanize.plural(warnings, 'warning')}"
+    )
     names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
     print(f"{summary}: {answered}{', silent: ' + names if silent else ''}.")
     if reply.hosts_left_out:

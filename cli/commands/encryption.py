@@ -12,7 +12,7 @@ from itertools import chain
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import print_details
 from cli.progress.waiting import waiting
 from proto import control_pb2, objects_pb2
@@ -104,14 +104,14 @@ def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> No
         return
     state = reply.state
     now_unix_ms = time.time_ns() // 1_000_000
-    wanted = words.enum(objects_pb2.Encryption.DESCRIPTOR, reply.wanted)
+    wanted = humanize.enum(objects_pb2.Encryption.DESCRIPTOR, reply.wanted)
     rows = [
         ("Wanted", wanted),
         ("Now", _sentence(reply.summary)),
         (
             "Keys",
-            f"{words.age(state.sending_since_unix_ms, now_unix_ms)} old, replaced after "
-            f"{words.duration(reply.key_age_ms_max)}"
+            f"{humanize.age(state.sending_since_unix_ms, now_unix_ms)} old, replaced after "
+            f"{humanize.duration(reply.key_age_ms_max)}"
             if state.sending
             else "",
         ),
@@ -123,7 +123,7 @@ def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> No
         [
             [
                 host.name,
-                words.enum(objects_pb2.NodeState.DESCRIPTOR, host.state) or "new",
+                humanize.enum(objects_pb2.NodeState.DESCRIPTOR, host.state) or "new",
                 ", ".join(map(str, host.epochs)) or "-",
                 "yes" if host.current else "no",
                 host.problem,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.plain_text import harmless
 from cli.progress.streams import follow
 from proto import control_pb2, objects_pb2
@@ -63,6 +63,6 @@ def render(event: objects_pb2.Event, colour: bool) -> str:
     """Formats an event, such as "2026-01-31T12:00:00.000+0000  task web.1 failed: exit status 3"."""
     what = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
     what += f" by {event.actor}" if event.actor else ""
-    text = f"{words.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
+    text = f"{humanize.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
     text = harmless(text).replace("\n", "\\n")  # a newline would let a message forge another event
     return output.paint(text, "yellow", colour) if event.warning else text

@@ -10,7 +10,7 @@ from pathlib import Path
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.rollouts import Following
 from proto import control_pb2, objects_pb2
@@ -101,7 +101,7 @@ def ls(options: argparse.Namespace) -> int:
             f"{view.file.size_bytes} B",
             view.file.app or "-",
             ", ".join(view.services) or "-",
-            words.age(view.file.meta.created_unix_ms, now),
+            humanize.age(view.file.meta.created_unix_ms, now),
         ),
         lambda view: view.file.meta.tenant,
     )
@@ -128,7 +128,7 @@ def inspect(options: argparse.Namespace) -> int:
                 str(view.file.version),
                 f"{view.file.size_bytes} B",
                 ", ".join(view.services) or "-",
-                words.age(view.file.meta.created_unix_ms, now),
+                humanize.age(view.file.meta.created_unix_ms, now),
             )
             for view in views
         ],

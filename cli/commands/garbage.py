@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.failure import EXIT_FAILED, EXIT_OK
 from cli.own_host import ask_or_own
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, garbage_pb2
 
 PRUNE_SECONDS_MAX = 330.0
@@ -54,8 +54,8 @@ def _disk_lines(host: garbage_pb2.HostSpace) -> list[str]:
         held = ", ".join(disk.holds)
         full = f", collected from {host.high_percent} %" if disk.used_percent >= host.high_percent else ""
         lines.append(
-            f"{host.node}: {disk.path} ({held}): {words.size(disk.used_bytes)} of {words.size(disk.size_bytes)} "
-            f"used ({disk.used_percent} %{full}), {words.size(free)} free"
+            f"{host.node}: {disk.path} ({held}): {humanize.size(disk.used_bytes)} of {humanize.size(disk.size_bytes)} "
+            f"used ({disk.used_percent} %{full}), {humanize.size(free)} free"
         )
     return lines
 
@@ -67,8 +67,8 @@ def _kind_rows(kinds: Iterable[garbage_pb2.SpaceKind]) -> Iterable[Sequence[str]
                 NAMES.get(kind.kind, kind.kind),
                 str(kind.count),
                 str(kind.needed_count),
-                words.size(kind.size_bytes),
-                words.size(kind.reclaimable_bytes),
+                humanize.size(kind.size_bytes),
+                humanize.size(kind.reclaimable_bytes),
             )
 
 
@@ -78,8 +78,8 @@ def item_rows(items: Iterable[garbage_pb2.SpaceItem], now_unix_ms: int) -> list[
         (
             item.kind,
             item.name,
-            words.size(item.size_bytes),
-            words.age(item.unused_unix_ms, now_unix_ms),
+            humanize.size(item.size_bytes),
+            humanize.age(item.unused_unix_ms, now_unix_ms),
             item.needed_by,
         )
         for item in items
@@ -106,12 +106,12 @@ def prune(options: argparse.Namespace) -> int:
     failed = False
     for host in reply.hosts:
         for item in host.removed:
-            print(f"{host.node}: {word} {words.size(item.frees_bytes)}: {item.kind} {item.name}")
+            print(f"{host.node}: {word} {humanize.size(item.frees_bytes)}: {item.kind} {item.name}")
         for failure in host.failures:
             failed = True
             print(f"{host.node}: {failure}", file=sys.stderr)
     total = sum(host.freed_bytes for host in reply.hosts)
-    print(f"{word.capitalize()} {words.size(total)} on {words.plural(len(reply.hosts), 'host')}")
+    print(f"{word.capitalize()} {humanize.size(total)} on {humanize.plural(len(reply.hosts), 'host')}")
     return _say_silent(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
 
 

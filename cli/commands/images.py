@@ -18,7 +18,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
 from cli.own_host import ask_or_own
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import print_details
 from proto import control_pb2, objects_pb2
 
@@ -74,7 +74,7 @@ def _give(options: argparse.Namespace, archive: image_archives.Archive, name: st
         output.print_items(reply.images)
     else:
         for image in reply.images:
-            print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})")
+            print(f"Loaded {image.meta.name} ({humanize.size(image.size_bytes)}, {image.manifest_digest})")
     return EXIT_OK
 
 
@@ -111,7 +111,7 @@ def ls(options: argparse.Namespace) -> int:
         return [
             image.meta.name,
             digest if wide else digest.removeprefix("sha256:")[:12],
-            words.size(image.size_bytes),
+            humanize.size(image.size_bytes),
             f"{len(image.node_ids)}/{reply.node_count}",
             *([f"{image.operating_system}/{image.architecture}", image.meta.id] if wide else []),
             *[image.app or "-"] * of_apps,
@@ -149,7 +149,7 @@ def inspect(options: argparse.Namespace) -> int:
     layers = manifest.get("layers") or []
     if layers:
         print()
-        rows = [(layer["digest"], words.size(int(layer["size"])), layer["mediaType"]) for layer in layers]
+        rows = [(layer["digest"], humanize.size(int(layer["size"])), layer["mediaType"]) for layer in layers]
         output.print_table(("LAYER", "SIZE", "TYPE"), rows)
     return EXIT_OK
 
@@ -167,11 +167,11 @@ def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iter
     yield "Digest", image.manifest_digest
     yield "Index", image.index_digest
     yield "Platform", f"{image.operating_system}/{image.architecture}"
-    yield "Size", words.size(image.size_bytes)
+    yield "Size", humanize.size(image.size_bytes)
     yield "Came", _came(image)
     yield "Hosts", str(len(image.node_ids))
     if image.unused_since_unix_ms:
-        yield "Unused", f"for {words.age(image.unused_since_unix_ms, time.time_ns() // 1_000_000)}"
+        yield "Unused", f"for {humanize.age(image.unused_since_unix_ms, time.time_ns() // 1_000_000)}"
     yield "Used by", ", ".join(reply.services)
     for heading, name in (("Entrypoint", "Entrypoint"), ("Command", "Cmd")):
         yield heading, json.dumps(run_config[name]) if run_config.get(name) else ""
@@ -188,8 +188,8 @@ def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iter
 def _came(image: objects_pb2.Image) -> str:
     now = time.time_ns() // 1_000_000
     if image.pulled_unix_ms:
-        return f"pulled {words.age(image.pulled_unix_ms, now)} ago"
-    return f"loaded {words.age(image.meta.created_unix_ms, now)} ago"
+        return f"pulled {humanize.age(image.pulled_unix_ms, now)} ago"
+    return f"loaded {humanize.age(image.meta.created_unix_ms, now)} ago"
 
 
 def tag(options: argparse.Namespace) -> int:
@@ -207,5 +207,5 @@ def prune(options: argparse.Namespace) -> int:
         return EXIT_OK
     word = "Would remove" if options.dry_run else "Removed"
     print("".join(f"{word} {name}\n" for name in reply.removed), end="")
-    print(f"{words.plural(len(reply.removed), 'image')}, {words.size(reply.size_bytes)} on every host")
+    print(f"{humanize.plural(len(reply.removed), 'image')}, {humanize.size(reply.size_bytes)} on every host")
     return EXIT_OK

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from cli.commands.inspect import fetch
 from cli.connection import Cluster, connect, require_levels
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.forecasts import dry_run_ending, forecast_lines, warn_of_forecast
 from cli.progress import maintenance as progress
 from cli.progress.paused_runs import advice
@@ -55,7 +55,7 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
         return EXIT_FAILED if any(host.obstacles for host in reply.hosts) else EXIT_OK
     warn_of_forecast(reply.hosts, request.spec)
     message = (
-        f"Started {reply.run.meta.name} on {words.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
+        f"Started {reply.run.meta.name} on {humanize.plural(len(reply.hosts), 'host')}: {rules.work_text(request.spec)}"
     )
     return (
         output.print_result(options, reply.run, message)
@@ -92,7 +92,7 @@ def follow(
 def _summary(cluster: Cluster, found: Maintenance) -> str:
     name = found.meta.name
     if rules.has_ended(found):
-        return f"{name} ended after {words.age(found.meta.created_unix_ms, found.ended_unix_ms)}: {found.message}"
+        return f"{name} ended after {humanize.age(found.meta.created_unix_ms, found.ended_unix_ms)}: {found.message}"
     message = found.message or progress.progress_text(found, time.time_ns() // 1_000_000)
     lines = [f"{name} is {progress.state_text(found)}: {message}"]
     if found.state == Maintenance.STATE_PAUSED:
@@ -111,7 +111,7 @@ def ls(options: argparse.Namespace) -> int:
             run.meta.name,
             progress.state_text(run),
             f"{len(rules.hosts_in(run, MaintenanceHost.STATE_DONE))}/{len(run.hosts)}",
-            words.age(run.meta.created_unix_ms, now),
+            humanize.age(run.meta.created_unix_ms, now),
             run.started_by,
             rules.work_text(run.spec),
         ],
@@ -225,7 +225,7 @@ def _next(schedule: maintenance.MaintenanceSchedule) -> str:
     try:
         calendar = Calendar((), schedule.time_zone)
     except ValueError:  # this machine does not know the time zone
-        return words.timestamp(schedule.next_start_unix_ms)
+        return humanize.timestamp(schedule.next_start_unix_ms)
     return calendar.text(schedule.next_start_unix_ms) if schedule.next_end_unix_ms else "never"
 
 
@@ -273,5 +273,5 @@ def _steer(
     found = _find(cluster, options.run_name)
     request = SteerMaintenanceRequest(run=found.meta.id, verb=verb, host=host)
     skip_newer_hosts(cluster, found, request)
-    operation = f"maintenance {words.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
+    operation = f"maintenance {humanize.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
     return cluster.ask(operation).SteerMaintenance(request).run

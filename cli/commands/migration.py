@@ -17,7 +17,7 @@ from cli.migration.app import App, name_of
 from cli.migration.compose_text import text_of
 from cli.migration.docker_api import Docker
 from cli.migration.hidden_values import dotenv
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto.process import durable
 
 COMPOSE_FILE = "compose.yaml"
@@ -58,7 +58,7 @@ def _write(options: argparse.Namespace, operation: str, apps: list[App], wanted:
             folder / app / name for app, files in contents.items() for name in files if (folder / app / name).exists()
         ]
         if existing:
-            more = f" and {words.plural(len(existing) - 1, 'other file')}" if len(existing) > 1 else ""
+            more = f" and {humanize.plural(len(existing) - 1, 'other file')}" if len(existing) > 1 else ""
             raise CommandFailed(
                 operation,
                 f"{existing[0]}{more} would be overwritten; use --force to allow this, or --to for another folder",

@@ -13,7 +13,7 @@ from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import devices as device_lines
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import print_details
 from cli.problems import problems_if_known
 from proto import control_pb2, objects_pb2
@@ -55,7 +55,7 @@ def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
 def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
     """Prints the number of hosts in each state, then a table of the voters and the hosts that need attention."""
     states = counted(format_state(view.node).replace(", ", " and ") for view in nodes)
-    print(f"{words.plural(len(nodes), 'host')}: {states}\n")
+    print(f"{humanize.plural(len(nodes), 'host')}: {states}\n")
     notable = [view for view in nodes if view.node.voter or format_state(view.node) != "ready" or _message(view.node)]
     notable.sort(key=lambda view: not view.node.voter)
     print_nodes(notable[:SUMMARY_ROWS_MAX], wide=False)
@@ -78,9 +78,9 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
             format_role(view),
             str(view.task_count),
             f"{node.address} ({public_place(node)})" if node.public_address not in ("", node.address) else node.address,
-            f"{words.cores(view.cpu_reserved_millis)}/{words.cores(description.cpu_millis)}",
-            f"{words.size(view.memory_reserved_bytes)}/{words.size(description.memory_bytes)}",
-            words.age(node.meta.created_unix_ms, now),
+            f"{humanize.cores(view.cpu_reserved_millis)}/{humanize.cores(description.cpu_millis)}",
+            f"{humanize.size(view.memory_reserved_bytes)}/{humanize.size(description.memory_bytes)}",
+            humanize.age(node.meta.created_unix_ms, now),
             _message(node),
         ]
         if wide:
@@ -110,9 +110,9 @@ def _troubles(node: objects_pb2.Node) -> str:
 
 def format_state(node: objects_pb2.Node) -> str:
     """Formats a node's state, such as "ready", "down", "ready, cordoned" or "new, draining"."""
-    state = words.enum(objects_pb2.NodeState.DESCRIPTOR, node.state) or "new"
+    state = humanize.enum(objects_pb2.NodeState.DESCRIPTOR, node.state) or "new"
     if node.availability in (objects_pb2.AVAILABILITY_CORDONED, objects_pb2.AVAILABILITY_DRAINING):
-        state += ", " + words.enum(objects_pb2.Availability.DESCRIPTOR, node.availability)
+        state += ", " + humanize.enum(objects_pb2.Availability.DESCRIPTOR, node.availability)
     return state
 
 
@@ -138,16 +138,16 @@ def show(options: argparse.Namespace) -> int:
     runtimes = ", ".join(description.runtimes) or "runc"
     containerd = f"containerd {description.containerd_version} with {runtimes}"
     software = f"fairway {description.fairway_version} ({level}), {containerd}"
-    removal = f"automatic after {words.duration(node.remove_after_ms)} down, unless it holds a volume's data"
+    removal = f"automatic after {humanize.duration(node.remove_after_ms)} down, unless it holds a volume's data"
     rows = [
         ("Host", node.meta.name),
         ("Id", node.meta.id),
-        ("State", f"{format_state(node)}, for {words.age(node.state_since_unix_ms, now)}"),
+        ("State", f"{format_state(node)}, for {humanize.age(node.state_since_unix_ms, now)}"),
         ("Message", node.state_message),
         *(
             (
                 "Cordon",
-                f"by {cordon.owner}, for {words.age(cordon.since_unix_ms, now)}: {cordon.reason}".removesuffix(": "),
+                f"by {cordon.owner}, for {humanize.age(cordon.since_unix_ms, now)}: {cordon.reason}".removesuffix(": "),
             )
             for cordon in node.cordons
         ),
@@ -158,16 +158,16 @@ def show(options: argparse.Namespace) -> int:
         ("Address", f"{node.address} (API port {node.api_port})"),
         ("Public", public_place(node)),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
-        ("CPU", _used(words.cores(view.cpu_reserved_millis), words.cores(description.cpu_millis))),
-        ("Memory", _used(words.size(view.memory_reserved_bytes), words.size(description.memory_bytes))),
+        ("CPU", _used(humanize.cores(view.cpu_reserved_millis), humanize.cores(description.cpu_millis))),
+        ("Memory", _used(humanize.size(view.memory_reserved_bytes), humanize.size(description.memory_bytes))),
         ("System", f"{system}, cgroup {description.cgroup_version}"),
         ("Software", software),
         ("Last stop", _last_stop(node.life)),
         ("Labels", ", ".join(f"{key}={value}" for key, value in sorted(node.meta.labels.items()))),
-        ("Certificate", f"good until {words.timestamp(node.certificate_expires_unix_ms)}"),
-        ("Last heard", f"{words.duration(view.last_heard_ms)} ago"),
+        ("Certificate", f"good until {humanize.timestamp(node.certificate_expires_unix_ms)}"),
+        ("Last heard", f"{humanize.duration(view.last_heard_ms)} ago"),
         *(
-            ("Condition", f"{condition.kind}: {condition.message}, for {words.age(condition.since_unix_ms, now)}")
+            ("Condition", f"{condition.kind}: {condition.message}, for {humanize.age(condition.since_unix_ms, now)}")
             for condition in node.conditions
         ),
     ]

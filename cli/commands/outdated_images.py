@@ -6,7 +6,7 @@ import argparse
 
 from cli.connection import connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto.image_updates_pb2 import CheckImagesRequest, ImageUpdate
 from spec.formatting import in_tenant, names_text
 
@@ -28,13 +28,13 @@ def outdated(options: argparse.Namespace) -> int:
     else:
         checked = sum(update.state == ImageUpdate.STATE_CURRENT for update in found)
         rest = f"; {len(found) - checked} local or pinned, and not checked" if checked < len(found) else ""
-        print(f"{words.plural(checked, 'image')} up to date{rest}.")
+        print(f"{humanize.plural(checked, 'image')} up to date{rest}.")
     for failure in failed:
         output.warn(f"{failure.image}: {failure.problem}")
     return EXIT_FAILED if failed else EXIT_WARNINGS if behind and options.exit_code else EXIT_OK
 
 
 def _row(update: ImageUpdate) -> tuple[str, ...]:
-    state = words.enum(ImageUpdate.State.DESCRIPTOR, update.state).replace("_", " ").replace("-", " ")
+    state = humanize.enum(ImageUpdate.State.DESCRIPTOR, update.state).replace("_", " ").replace("-", " ")
     services = in_tenant(names_text(update.services, "services"), update.tenant)
     return update.image, state, update.newer_tag or "-", update.newer_major_tag or "-", services

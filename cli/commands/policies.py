@@ -12,7 +12,7 @@ from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.targets import resolve_all
 from cli.transport.call_errors import refused_key
@@ -150,7 +150,7 @@ def _show(view: control_pb2.PolicyView) -> None:
         ("Tenant", policy.meta.tenant),
         ("Selects", f"{_selector(policy.selects)}: {', '.join(view.selected) or 'nothing that is there now'}"),
         ("Mode", "dry run: counts and tells what it would deny" if policy.dry_run else "enforced"),
-        ("Counted", f"{words.plural(view.packets, 'connection')} {denied}, {view.bytes} bytes"),
+        ("Counted", f"{humanize.plural(view.packets, 'connection')} {denied}, {view.bytes} bytes"),
     ]
     print(details_text(rows, 9))
     for direction, word in (("ingress", "from"), ("egress", "to")):
@@ -167,7 +167,7 @@ def _show(view: control_pb2.PolicyView) -> None:
         print("\nLast " + denied)
         for denial in list(view.denials)[-DENIALS_SHOWN_MAX:]:
             port = f" {denial.protocol}/{denial.port}" if denial.port else f" {denial.protocol}"
-            print(f"  {words.age(denial.unix_ms, now)} ago: {denial.source} to {denial.target}{port}")
+            print(f"  {humanize.age(denial.unix_ms, now)} ago: {denial.source} to {denial.target}{port}")
     print()
 
 
@@ -175,7 +175,7 @@ def _rule_count(policy: objects_pb2.Policy, direction: str) -> str:
     if not policy.HasField(direction):  # type: ignore[arg-type]
         return "-"
     count = len(getattr(policy, direction).rules)
-    return words.plural(count, "rule") if count else "nothing"
+    return humanize.plural(count, "rule") if count else "nothing"
 
 
 def _peer(peer: objects_pb2.PolicyPeer) -> str:

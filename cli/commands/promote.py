@@ -9,7 +9,7 @@ import time
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_UNREACHABLE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.tasks import WaitedTooLong
 from cli.progress.waiting import Wait, waiting
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
@@ -36,7 +36,7 @@ def promote(options: argparse.Namespace) -> int:
                 raise
     for warning in reply.warnings:
         output.warn(warning)
-    voters = words.plural(reply.voter_count, "voter")
+    voters = humanize.plural(reply.voter_count, "voter")
     if reply.state == reply.STATE_VOTES:
         return output.print_result(options, reply, f"{name} votes now. The cluster has {voters}.")
     spare = f"{name} is a spare (learner) without a vote: the cluster has {voters}, and gives it a vote when needed."

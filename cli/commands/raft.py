@@ -6,7 +6,7 @@ import argparse
 
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_UNREACHABLE
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2
 
 
@@ -75,4 +75,4 @@ def _row(member: control_pb2.RaftMemberView, zones: bool) -> list[str]:
 def _heard(milliseconds: int) -> str:
     if milliseconds < 0:
         return "-"
-    return "now" if milliseconds < 1000 else f"{words.duration(milliseconds)} ago"
+    return "now" if milliseconds < 1000 else f"{humanize.duration(milliseconds)} ago"

@@ -8,7 +8,7 @@ import time
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.waiting import waiting
 from cli.targets import resolve
 from proto import control_pb2
@@ -83,10 +83,10 @@ def _show(options: argparse.Namespace, reply: control_pb2.RebalanceReply) -> int
     moves = settings.moves_a_minute_max or _MOVES_A_MINUTE
     when = "only on request"
     if settings.automatic:
-        when = f"automatically, when nothing has changed for {words.duration(settings.after_ms or _AFTER_MS)}"
-    print(f"Tasks are moved {when}; at most {words.plural(moves, 'move')} a minute.")
+        when = f"automatically, when nothing has changed for {humanize.duration(settings.after_ms or _AFTER_MS)}"
+    print(f"Tasks are moved {when}; at most {humanize.plural(moves, 'move')} a minute.")
     if state.asked:
-        print(f"Asked for now: {state.target or 'everything'}; {words.plural(state.moves, 'move')} begun so far.")
+        print(f"Asked for now: {state.target or 'everything'}; {humanize.plural(state.moves, 'move')} begun so far.")
     return EXIT_OK
 
 

@@ -12,7 +12,7 @@ from cli.connection import Cluster, connect
 from cli.credentials.exchange import api_place, parse_address
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.regions import list_regions, region_names
 from proto import regions_api_pb2 as api
@@ -33,7 +33,7 @@ def invite(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
-        until = words.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
+        until = humanize.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
         note = f"This region is {reply.name}. The other one will be {_rights(request.terms)} here."
         print(f"{note} Run this in it; it works once, until {until}.", file=sys.stderr)
     return output.print_result(options, reply, reply.token if options.quiet else f"fairway region join {reply.token}")
@@ -151,8 +151,8 @@ def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, s
     name = region.meta.name
     return (
         name,
-        words.enum(Region.State.DESCRIPTOR, region.state),
-        words.age(region.state_since_unix_ms, listed.now_unix_ms),
+        humanize.enum(Region.State.DESCRIPTOR, region.state),
+        humanize.age(region.state_since_unix_ms, listed.now_unix_ms),
         f"{region.round_trip_ms} ms" if region.round_trip_ms else "-",
         grants_text(listed.grants[name].grants) if name in listed.grants else "-",
         region.problem or region.gateway_problem,
@@ -162,5 +162,5 @@ def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, s
 def _plain(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
     name = region.meta.name
     grants = output.plain(listed.grants[name]) if listed is not None and name in listed.grants else {}
-    state = words.enum(Region.State.DESCRIPTOR, region.state)
+    state = humanize.enum(Region.State.DESCRIPTOR, region.state)
     return {"name": name, **output.plain(region), "state": state, **grants}

@@ -13,7 +13,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.ownership import removed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.plain_text import harmless
 from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
 from cli.progress.releases import follow_rollback, list_releases
@@ -35,7 +35,7 @@ def history(options: argparse.Namespace) -> int:
     rows = [
         (
             str(release.number),
-            words.age(release.meta.created_unix_ms, now),
+            humanize.age(release.meta.created_unix_ms, now),
             format_state(release, listing.app.release),
             release.actor or "-",
             format_commit(release) or "-",
@@ -112,12 +112,12 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
     rows = [("App", app.meta.name)]
     for release in listing.releases[:1]:
         by = f" by {release.actor}" * bool(release.actor)
-        age = words.age(release.meta.created_unix_ms, now)
+        age = humanize.age(release.meta.created_unix_ms, now)
         rows.append(("Release", f"{release.number} ({format_state(release, app.release)}), {age} ago{by}"))
         rows += [("Commit", f"{format_commit(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
     if app.expires_unix_ms:
         left_ms = app.expires_unix_ms - now
-        when = f"in {words.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
+        when = f"in {humanize.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
         rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
     rows += [*(("Services", line) for line in describe_running(listing)), *(("URL", url) for url in listing.urls)]
     return [(label, harmless(text)) for label, text in rows]

@@ -10,7 +10,7 @@ from cli.commands.long_lists import TASKS_PER_PAGE, pages
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.jobs import is_job
 from cli.printing.services import format_desired_count, format_port, format_rollout
 from cli.progress.live import Live
@@ -38,7 +38,7 @@ def ls(options: argparse.Namespace) -> int:
 def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     service = view.service
     published = ", ".join(format_port(port) for port in service.spec.ports if port.published)
-    changed = words.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
+    changed = humanize.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
     tasks = "stopped" if service.stopped else f"{view.ready} ready, {format_desired_count(service.spec)}"
     tasks += ", paused" * service.schedule_paused + ", to be removed" * service.transition.retiring
     return full_name(view), tasks, service.spec.container.image, published or "-", changed
@@ -84,13 +84,13 @@ def history_rows(service: objects_pb2.Service, now_unix_ms: int, *, failing: boo
     rows: list[tuple[str, ...]] = []
     for revision in service.revisions:
         state = "failed" if revision.failed else "replaced"
-        age = words.age(revision.started_unix_ms, now_unix_ms)
+        age = humanize.age(revision.started_unix_ms, now_unix_ms)
         image = revision.spec.container.image
         actor = revision.actor or "-"
         rows.append((str(revision.generation), age, state, image, actor, revision.reason or "first"))
     rollout = service.rollout
     state = format_rollout(service) + (", failing" if failing and rollout.state != _Rollout.STATE_FAILED else "")
-    age = words.age(rollout.started_unix_ms or service.meta.created_unix_ms, now_unix_ms)
+    age = humanize.age(rollout.started_unix_ms or service.meta.created_unix_ms, now_unix_ms)
     change = rollout.reason or ("first" if not rows else "")
     rows.append((str(service.generation), age, state, service.spec.container.image, _actor_of(service) or "-", change))
     return rows

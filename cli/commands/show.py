@@ -10,8 +10,8 @@ from cli.commands.apps import print_tasks
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from cli.printing import containers as container_text
+from cli.printing import humanize, output
 from cli.printing import jobs as job_lines
-from cli.printing import output, words
 from cli.printing.devices import format_requested_devices
 from cli.printing.output import print_details
 from cli.printing.scaling import scaling_row
@@ -87,12 +87,12 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
     now = time.time_ns() // 1_000_000
     without_vip = spec.endpoint_mode == objects_pb2.ENDPOINT_MODE_DNSRR
     limits = [
-        f"{words.cores(resources.cpu_limit_millis)} cores" if resources.cpu_limit_millis else "",
-        f"{words.size(resources.memory_limit_bytes)} memory" if resources.memory_limit_bytes else "",
+        f"{humanize.cores(resources.cpu_limit_millis)} cores" if resources.cpu_limit_millis else "",
+        f"{humanize.size(resources.memory_limit_bytes)} memory" if resources.memory_limit_bytes else "",
     ]
     reserved = [
-        f"{words.cores(resources.cpu_reserved_millis)} cores" if resources.cpu_reserved_millis else "",
-        f"{words.size(resources.memory_reserved_bytes)} memory" if resources.memory_reserved_bytes else "",
+        f"{humanize.cores(resources.cpu_reserved_millis)} cores" if resources.cpu_reserved_millis else "",
+        f"{humanize.size(resources.memory_reserved_bytes)} memory" if resources.memory_reserved_bytes else "",
     ]
     rows = [
         ("Service", f"{service.app}/{service.meta.name}" + _leaving_note(service)),
@@ -124,7 +124,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         ("Priority", format_precedence(spec.precedence)),
         ("Budget", format_budget(spec.disruption_budget)),
         ("Labels", ", ".join(f"{key}={value}" for key, value in sorted(service.meta.labels.items()))),
-        ("Changed", f"{words.age(service.meta.updated_unix_ms, now)} ago"),
+        ("Changed", f"{humanize.age(service.meta.updated_unix_ms, now)} ago"),
     ]
     return [*rows, *(("Pending", reason) for reason in view.pending_reasons)]
 

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from cli.commands.inspect import fetch, print_found
 from cli.connection import Cluster, connect
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import list_services
 from proto import control_pb2, objects_pb2
 from proto.storage_pb2 import VolumeProblem
@@ -44,7 +44,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
             full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
             ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
-            words.age(volume.meta.created_unix_ms, now),
+            humanize.age(volume.meta.created_unix_ms, now),
             format_driver(volume.storage),
             bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",
             ", ".join(hosts.get(copy.node_id, copy.node_id) for copy in volume.copies if not copy.discard) or "-",

@@ -14,7 +14,7 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, objects_pb2
 from proto.rules.addresses import host_port_text
 from proto.rules.join_addresses import entries_error
@@ -58,7 +58,7 @@ def create(options: argparse.Namespace) -> int:
     printed = {}
     if options.cloud_init:
         voter = request.role == objects_pb2.NODE_ROLE_VOTER
-        expires = words.timestamp(reply.token.expires_unix_ms)
+        expires = humanize.timestamp(reply.token.expires_unix_ms)
         printed["cloud_init"] = cloud_config(
             reply.text, addresses, install, voter=voter, expires=expires, public=public
         )
@@ -70,9 +70,9 @@ def create(options: argparse.Namespace) -> int:
         print(reply.text)
     else:
         print(f"{reply.text}\n")
-        hosts = f" and {words.plural(reply.token.uses_max, 'host')}" if reply.token.uses_max else ""
+        hosts = f" and {humanize.plural(reply.token.uses_max, 'host')}" if reply.token.uses_max else ""
         valid_ms = reply.valid_ms or request.valid_ms or _VALID_MS_OF_OLD_DAEMONS
-        print(f"Good for {words.duration(valid_ms)}{hosts}; it is not shown again. On the new host:\n")
+        print(f"Good for {humanize.duration(valid_ms)}{hosts}; it is not shown again. On the new host:\n")
         print(f"  fairway join {_join_address(cluster)} --token {reply.text}")
     return EXIT_OK
 
@@ -160,10 +160,10 @@ def ls(options: argparse.Namespace) -> int:
         lambda token: (
             token.meta.id,
             token.meta.name or "-",
-            words.enum(objects_pb2.NodeRole.DESCRIPTOR, token.role),
+            humanize.enum(objects_pb2.NodeRole.DESCRIPTOR, token.role),
             format_state(token, now),
             f"{len(token.used_by)} of {token.uses_max}" if token.uses_max else str(token.used_count),
-            words.age(token.meta.created_unix_ms, now),
+            humanize.age(token.meta.created_unix_ms, now),
             token.created_by or "-",
         ),
     )
@@ -176,7 +176,7 @@ def format_state(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
         return "expired"
     if is_used_up(token):
         return "used up"
-    return f"good for {words.duration(token.expires_unix_ms - now_unix_ms)}"
+    return f"good for {humanize.duration(token.expires_unix_ms - now_unix_ms)}"
 
 
 def revoke(options: argparse.Namespace) -> int:

@@ -19,7 +19,7 @@ from pathlib import Path
 from cli import system
 from cli.connection import Cluster
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.plain_text import harmless
 from cli.pulling import pull
 from cli.shipping.own_wheel import ROOT
@@ -181,7 +181,7 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
         trial.run(in_cluster=status.phase == "member")
     facts = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
     findings = [
-        f"{words.enum(doctor_pb2.FindingLevel.DESCRIPTOR, finding.level)}: {finding.message}"
+        f"{humanize.enum(doctor_pb2.FindingLevel.DESCRIPTOR, finding.level)}: {finding.message}"
         for finding in checked.findings
     ]
     lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in facts.items()]

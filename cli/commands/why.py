@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from cli.commands.undo import list_trash, origin_of
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
 from cli.printing.scaling import format_scaling
 from cli.problems import print_problems, read_problems
@@ -53,7 +53,7 @@ def why(options: argparse.Namespace) -> int:
         print(f"No problem{f' of {options.target}' if options.target else ''} is known.")
     print_problems(problems)
     if known is not None and known.left_out_count:
-        print(f"\n{words.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
+        print(f"\n{humanize.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
     _print_left_behind(cluster, options.target)
     return EXIT_OK
 
@@ -69,7 +69,7 @@ def _print_left_behind(cluster: Cluster, target: str) -> None:
             if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
                 found.append(entry)
     for entry in reversed(found[:_NAMES_SHOWN_MAX]):
-        when = f"The anonymous volume {origin_of(entry)} started anew at {words.timestamp(entry.since_unix_ms)}"
+        when = f"The anonymous volume {origin_of(entry)} started anew at {humanize.timestamp(entry.since_unix_ms)}"
         place = f"its data until then are in the trash on {entry.node}"
         print(with_tenant(f"\n{when}; {place}. To get them back: {undo_command(entry.id)}"))
 
@@ -87,7 +87,9 @@ def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
             print()
         _print_task(task)
     if reply.left_out_count:
-        print(f"\n{words.plural(reply.left_out_count, 'more pending task')} not looked at; name a task to ask about it")
+        print(
+            f"\n{humanize.plural(reply.left_out_count, 'more pending task')} not looked at; name a task to ask about it"
+        )
 
 
 def _print_task(task: why_pb2.WhyTask) -> None:
@@ -100,7 +102,7 @@ def _print_task(task: why_pb2.WhyTask) -> None:
     print()
     output.print_table(("HOST", "WHY NOT", "WHAT WOULD HELP"), rows)
     if task.hosts_left_out_count:
-        print(f"... and {words.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
+        print(f"... and {humanize.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
     nearest = task.hosts[0]
     remedies = [obstacle.remedy for obstacle in nearest.against]
     if remedies and all(remedies):
@@ -122,5 +124,5 @@ def _names(names: Sequence[str]) -> str:
 
 
 def _state(task: why_pb2.WhyTask) -> str:
-    state = words.enum(objects_pb2.TaskState.DESCRIPTOR, task.state)
+    state = humanize.enum(objects_pb2.TaskState.DESCRIPTOR, task.state)
     return f"{state} on {task.node}" if task.node else state

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from cli.printing.words import exact_duration
+from cli.printing.humanize import exact_duration
 
 Part = dict[str, Any]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cli.printing import words
+from cli.printing import humanize
 from proto import objects_pb2
 from proto.rules.log_receivers import driver_name
 
@@ -38,19 +38,19 @@ def format_logging(container: objects_pb2.ContainerSpec) -> str:
         return "not kept"
     parts = [
         driver_name(logging.driver),
-        f"at most {words.plural(logging.files_max, 'file')}" if logging.files_max else "",
-        f"files of {words.size(logging.size_bytes_max)}" if logging.size_bytes_max else "",
-        f"a new file after {words.duration(1_000 * logging.age_s_max)}" if logging.age_s_max else "",
+        f"at most {humanize.plural(logging.files_max, 'file')}" if logging.files_max else "",
+        f"files of {humanize.size(logging.size_bytes_max)}" if logging.size_bytes_max else "",
+        f"a new file after {humanize.duration(1_000 * logging.age_s_max)}" if logging.age_s_max else "",
         "compressed" if logging.compress else "",
         f"{logging.lines_per_s_max} lines a second" if logging.lines_per_s_max else "",
-        f"{words.size(logging.bytes_per_s_max)} a second" if logging.bytes_per_s_max else "",
+        f"{humanize.size(logging.bytes_per_s_max)} a second" if logging.bytes_per_s_max else "",
     ]
     return ", ".join(filter(None, parts)) or "as the hosts say"
 
 
 def format_shares(shares: objects_pb2.KernelShares) -> str:
     """Formats the CPU and swap settings, such as "cores 0-3, 512 CPU shares, swap 32M"."""
-    swap = "unbounded" if shares.swap_bytes < 0 else words.size(shares.swap_bytes)
+    swap = "unbounded" if shares.swap_bytes < 0 else humanize.size(shares.swap_bytes)
     parts = [
         f"cores {shares.cpus}" if shares.cpus else "",
         f"{shares.cpu_shares} CPU shares" if shares.cpu_shares else "",

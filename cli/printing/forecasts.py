@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto.maintenance_pb2 import ON_BLOCKED_SKIP, HostForecast, MaintenanceSpec
 from spec.maintenance.runs import drains_only_for_reboot, may_reboot
 
@@ -20,7 +20,7 @@ def forecast_lines(
         if spec.no_drain and not may_reboot(spec):
             yield f"{host.name}: {change}its tasks would keep running"
         else:
-            yield f"{host.name}: {change}{words.plural(host.moved_count, 'task')} would move without interruption"
+            yield f"{host.name}: {change}{humanize.plural(host.moved_count, 'task')} would move without interruption"
         yield from (f"  {text}" for text in _warnings_of(host))
     if blocked := [host.name for host in hosts if host.obstacles]:
         if spec.on_blocked == ON_BLOCKED_SKIP:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from cli.printing import words
+from cli.printing import humanize
 from proto import objects_pb2
 from spec.rehearsal import HELD_BACK
 
@@ -37,9 +37,9 @@ def format_run(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
     """Formats a run, such as "run 3 failed after 12s, 2 of 5 completed: work.2: exit code 1"."""
     text = f"run {run.number} {format_outcome(run)}"
     if run.finished_unix_ms:
-        text += f" after {words.duration(run.finished_unix_ms - run.started_unix_ms)}"
+        text += f" after {humanize.duration(run.finished_unix_ms - run.started_unix_ms)}"
     else:
-        text += f" for {words.duration(now_unix_ms - run.started_unix_ms)}"
+        text += f" for {humanize.duration(now_unix_ms - run.started_unix_ms)}"
     text += f", {run.succeeded} of {run.wanted} completed"
     return text + (f": {run.message}" if run.message else "")
 
@@ -47,7 +47,9 @@ def format_run(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
 def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
     """Formats a schedule, such as "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100"."""
     schedule = service.spec.schedule
-    next_run = f"next at {words.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
+    next_run = (
+        f"next at {humanize.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
+    )
     if service.schedule_paused:
         next_run = f"paused until `fairway service resume {service.app}/{service.meta.name}`"
     elif service.transition.HasField("kept_generation"):

@@ -13,7 +13,7 @@ from typing import Any, TextIO, TypeVar
 from google.protobuf.message import Message
 
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
 from proto.formats.fields import is_map
@@ -150,7 +150,7 @@ def _plain_value(field: Any, value: Any) -> Any:
     if isinstance(value, Message):
         return plain(value)
     if field.enum_type is not None:
-        return words.enum(field.enum_type, value)
+        return humanize.enum(field.enum_type, value)
     if isinstance(value, bytes):
         return value.decode(errors="replace") if field.name.endswith("_pem") else value.hex()
     return value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto.regions_api_pb2 import ListRegionsReply
 from proto.regions_pb2 import Region
 
@@ -19,8 +19,8 @@ def _row(region: Region, now_unix_ms: int) -> tuple[str, ...]:
     known = region.state == Region.STATE_ANSWERING and region.report.HasField("health")
     return (
         region.meta.name,
-        words.enum(Region.State.DESCRIPTOR, region.state),
-        words.age(region.state_since_unix_ms, now_unix_ms),
+        humanize.enum(Region.State.DESCRIPTOR, region.state),
+        humanize.age(region.state_since_unix_ms, now_unix_ms),
         f"{health.nodes_ready}/{health.nodes}" if known else "-",
         str(health.alerts_firing) if known else "-",
         region.problem,

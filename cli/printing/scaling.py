@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.printing import words
+from cli.printing import humanize
 from proto import objects_pb2
 
 
@@ -17,13 +17,13 @@ def format_scaling(
     replicas: int, scale: objects_pb2.Autoscale, found: objects_pb2.Autoscaling, now_unix_ms: int
 ) -> str:
     """Formats the replica range, the latest evaluation and the latest change: "3 tasks of 2 to 10 by load; ..."."""
-    text = f"{words.plural(replicas, 'task')} of {scale.replicas_min} to {scale.replicas_max} by load"
+    text = f"{humanize.plural(replicas, 'task')} of {scale.replicas_min} to {scale.replicas_max} by load"
     if not found.state:
         return f"{text}; nothing is known of it yet"
-    state = words.enum(objects_pb2.Autoscaling.State.DESCRIPTOR, found.state)
-    text += f"; {state}, as of {words.age(found.looked_unix_ms, now_unix_ms)} ago: {found.message}"
+    state = humanize.enum(objects_pb2.Autoscaling.State.DESCRIPTOR, found.state)
+    text += f"; {state}, as of {humanize.age(found.looked_unix_ms, now_unix_ms)} ago: {found.message}"
     if found.changed_unix_ms:
         change = f"{found.replicas_before} to {found.replicas_after}"
-        ago = words.age(found.changed_unix_ms, now_unix_ms)
+        ago = humanize.age(found.changed_unix_ms, now_unix_ms)
         text += f"; changed from {change} {ago} ago: {found.changed_message}"
     return text

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.printing import words
+from cli.printing import humanize
 from proto import objects_pb2
 
 _Rollout = objects_pb2.Rollout
@@ -11,7 +11,7 @@ _Rollout = objects_pb2.Rollout
 def format_desired_count(spec: objects_pb2.ServiceSpec) -> str:
     """Formats the desired task count, such as "3 wanted", "one on each host" or "to complete 5 times"."""
     if spec.kind == objects_pb2.SERVICE_KIND_JOB:
-        return f"to complete {words.plural(spec.replicas, 'time')}"
+        return f"to complete {humanize.plural(spec.replicas, 'time')}"
     if spec.kind == objects_pb2.SERVICE_KIND_GLOBAL_JOB:
         return "to complete once on each host"
     return "one on each host" if spec.kind == objects_pb2.SERVICE_KIND_GLOBAL else f"{spec.replicas} wanted"
@@ -31,4 +31,4 @@ def format_rollout(service: objects_pb2.Service) -> str:
         return "current"
     if rollout.state == _Rollout.STATE_GOING:
         return "rolling back" if rollout.back_to else "rolling out"
-    return words.enum(_Rollout.State.DESCRIPTOR, rollout.state)
+    return humanize.enum(_Rollout.State.DESCRIPTOR, rollout.state)

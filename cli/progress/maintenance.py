@@ -9,7 +9,7 @@ from typing import TextIO
 
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.plain_text import harmless
 from cli.progress.live import Live
 from cli.progress.waiting import Wait
@@ -108,7 +108,7 @@ def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
             if host.message and host.message != old.message:
                 yield f"{host.name}: {_step(step_of(host))}: {host.message}"
         elif host.state == MaintenanceHost.STATE_DONE != old.state:
-            yield f"{host.name}: done in {words.duration(_took_ms(host, 0))}; {progress_text(run, _now_unix_ms())}"
+            yield f"{host.name}: done in {humanize.duration(_took_ms(host, 0))}; {progress_text(run, _now_unix_ms())}"
         elif host.state != old.state and host.message:
             yield f"{host.name}: {state_text(host)}: {host.message}"
     if run.state == Maintenance.STATE_RUNNING and run.message not in ("", before.message):
@@ -130,14 +130,14 @@ def screen(run: Maintenance, now_unix_ms: int, columns: int, lines: int) -> list
 def host_row(host: MaintenanceHost, now_unix_ms: int) -> list[str]:
     began = bool(host.steps) and host.state != MaintenanceHost.STATE_WAITING
     step = _step(step_of(host)) if began and host.state != MaintenanceHost.STATE_DONE else "-"
-    took = words.duration(_took_ms(host, now_unix_ms)) if began else "-"
+    took = humanize.duration(_took_ms(host, now_unix_ms)) if began else "-"
     return [host.name, state_text(host), step, took, host.message]
 
 
 def progress_text(run: Maintenance, now_unix_ms: int) -> str:
     """Formats progress, such as "1 of 3 hosts done, about 4m left", estimated from the finished hosts' mean time."""
     done = hosts_in(run, MaintenanceHost.STATE_DONE)
-    text = f"{len(done)} of {words.plural(len(run.hosts), 'host')} done"
+    text = f"{len(done)} of {humanize.plural(len(run.hosts), 'host')} done"
     running = hosts_in(run, MaintenanceHost.STATE_RUNNING)
     waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
     if not done or has_ended(run) or not (running or waiting):
@@ -145,15 +145,15 @@ def progress_text(run: Maintenance, now_unix_ms: int) -> str:
     mean_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
     left_ms = len(waiting) * (mean_ms + run.spec.pause_between_ms)
     left_ms += sum(max(mean_ms - _took_ms(host, now_unix_ms), 0) for host in running)
-    return f"{text}, about {words.duration(max(left_ms // max(len(running), 1), 1000))} left"
+    return f"{text}, about {humanize.duration(max(left_ms // max(len(running), 1), 1000))} left"
 
 
 def state_text(of: Maintenance | MaintenanceHost) -> str:
-    return words.enum(type(of).State.DESCRIPTOR, of.state)
+    return humanize.enum(type(of).State.DESCRIPTOR, of.state)
 
 
 def _step(step: int) -> str:
-    return words.enum(maintenance.MaintenanceStep.DESCRIPTOR, step)
+    return humanize.enum(maintenance.MaintenanceStep.DESCRIPTOR, step)
 
 
 def _took_ms(host: MaintenanceHost, now_unix_ms: int) -> int:

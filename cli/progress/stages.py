@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Collection, Container, Iterable
 from dataclasses import dataclass, replace
 
+from cli.printing import humanize
 from cli.printing import jobs as job_lines
-from cli.printing import words
 from cli.printing.output import paint
 from proto import control_pb2, objects_pb2
 from proto.rules.deploy_outcome import TRIES_WITH_OTHERS_MAX, tries_max
@@ -108,7 +108,7 @@ def _retirement_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]
 
 def _stop_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Line:
     if left := sum(not ended(task) for task in tasks):
-        return Line(service.meta.name, "going", f"stopping, {words.plural(left, 'task')} left")
+        return Line(service.meta.name, "going", f"stopping, {humanize.plural(left, 'task')} left")
     return Line(service.meta.name, "done", "stopped")
 
 
@@ -145,7 +145,7 @@ def _service_line(
 ) -> Line:
     if service.removing:
         left = sum(not ended(task) for task in tasks)
-        return Line(service.meta.name, "going", f"removing, {words.plural(left, 'task')} left")
+        return Line(service.meta.name, "going", f"removing, {humanize.plural(left, 'task')} left")
     if job_lines.is_job(service):
         return job_line(service, tasks)
     if service.skipped and not service.spec.replicas and all(map(ended, tasks)):
@@ -180,9 +180,11 @@ def _service_line(
     if not stable and marks["ready"] == wanted:
         state = "started, not stable yet"
     if serving := sum(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in old):
-        text = f"{words.plural(serving, 'older task')} serving, {ready}/{wanted} new {state}"
+        text = f"{humanize.plural(serving, 'older task')} serving, {ready}/{wanted} new {state}"
     else:
-        text = f"{ready}/{wanted} {state}" + (f", {words.plural(len(old), 'older task')} still running" if old else "")
+        text = f"{ready}/{wanted} {state}" + (
+            f", {humanize.plural(len(old), 'older task')} still running" if old else ""
+        )
     if kept:
         text += f"; {len(kept)} more cut off, to follow on their return"
     if ready == wanted and (not old or service.traffic.switched):
@@ -277,7 +279,7 @@ def _list_names(names: list[str]) -> str:
 def reason(task: objects_pb2.Task) -> str:
     """Describes a task's state, such as "pending: no host has 64G of memory", and mentions earlier failures."""
     status = task.status
-    text = words.enum(_STATES, status.state) or "new"
+    text = humanize.enum(_STATES, status.state) or "new"
     if ended(task) and not status.message and status.exit_code:
         text += f": exit status {status.exit_code}"
     elif status.health == objects_pb2.HEALTH_UNHEALTHY and not status.message:
@@ -308,7 +310,7 @@ def drain_progress(reply: control_pb2.ListTasksReply, node: objects_pb2.Node, wh
     lines = []
     for (name, service_id), count in sorted(left.items()):
         reasons = tuple(why.get(service_id, [])[:REASONS_SHOWN_MAX])
-        lines.append(Line(name, "going", f"{words.plural(count, 'task')} left on {node.meta.name}", reasons))
+        lines.append(Line(name, "going", f"{humanize.plural(count, 'task')} left on {node.meta.name}", reasons))
     return Progress(tuple(lines))
 
 
@@ -330,7 +332,7 @@ def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListT
         hosts = {node.meta.name for node in reply.nodes if any(task.node_id == node.meta.id for task in ready)}
         return Line(name, "done", f"ready on {_list_names(sorted(hosts))}")
     if not drained.awaited:
-        return Line(name, "done", f"stopped; {words.plural(len(missing), 'task')} not replaced yet", _reasons(tasks))
+        return Line(name, "done", f"stopped; {humanize.plural(len(missing), 'task')} not replaced yet", _reasons(tasks))
     failed = any(_slot_mark(task, tries_max(service.spec)) == "failed" for task in tasks)
     return Line(name, "failed" if failed else "going", f"{len(slots - missing)}/{len(slots)} moved", _reasons(tasks))
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from cli.connection import Cluster
 from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 from cli.printing.hints import with_tenant
 from cli.progress.streams import OUTAGE_SECONDS_MAX
 from cli.progress.tasks import WaitedTooLong
@@ -84,7 +84,7 @@ def waiting(
         yield wait
     except WaitedTooLong:
         on_timeout()
-        message = f"not done after {words.exact_duration(timeout_ms or 0)}; {wait.unfinished}"
+        message = f"not done after {humanize.exact_duration(timeout_ms or 0)}; {wait.unfinished}"
         raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         print(with_tenant(f"\nDetached. {continues}"), file=sys.stderr)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from cli.boundary import Boundary
-from cli.printing import words
+from cli.printing import humanize
 from cli.shipping.names import volume_name
 from cli.shipping.packing import (
     CannotPack,
@@ -329,8 +329,8 @@ class _Settling:
         }
         parts = ", ".join(f"{names.get(upload.digest, '')} {_extent(upload)}" for upload in largest)
         yield (
-            f"{words.size(size_bytes)} in {file_count} files are too much for a deploy; the maximum is "
-            f"{words.size(APP_BYTES_MAX)} in {APP_FILES_MAX} files (largest: {parts}); {_REMEDY}"
+            f"{humanize.size(size_bytes)} in {file_count} files are too much for a deploy; the maximum is "
+            f"{humanize.size(APP_BYTES_MAX)} in {APP_FILES_MAX} files (largest: {parts}); {_REMEDY}"
         )
 
 
@@ -367,4 +367,4 @@ def _look(path: Path) -> _There:
 
 
 def _extent(packed: Packed) -> str:
-    return f"{words.plural(packed.file_count, 'file')}, {words.size(packed.size_bytes)}"
+    return f"{humanize.plural(packed.file_count, 'file')}, {humanize.size(packed.size_bytes)}"

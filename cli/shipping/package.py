@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 from cli.shipping.packing import CannotPack, Packed, pack_file
 from proto import objects_pb2
 from proto.formats.builds import identify
@@ -32,7 +32,10 @@ def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> Pac
         with contextlib.suppress(FileNotFoundError):
             package.signature = _start_of(Path(f"{path}.sig"))
         if (size_bytes := path.stat().st_size) > PACKAGE_BYTES_MAX:
-            why = f"{path} has {words.size(size_bytes)}; the maximum for a package is {words.size(PACKAGE_BYTES_MAX)}"
+            why = (
+                f"{path} has {humanize.size(size_bytes)}; "
+                f"the maximum for a package is {humanize.size(PACKAGE_BYTES_MAX)}"
+            )
             raise CommandFailed(OPERATION, why)
         build = identify(path)
         packed = pack_file(path)
@@ -55,8 +58,9 @@ def check_hosts(nodes: Sequence[objects_pb2.Node], path: Path, size_bytes: int) 
     if old and size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
         raise CommandFailed(
             OPERATION,
-            f"{path} has {words.size(size_bytes)}, and the version on {names_text(old, 'hosts')} takes at most "
-            f"{words.size(OLDER_HOST_PACKAGE_BYTES_MAX)}; use a package of Fairway 0.13.2 or later, which is smaller",
+            f"{path} has {humanize.size(size_bytes)}, and the version on {names_text(old, 'hosts')} takes at most "
+            f"{humanize.size(OLDER_HOST_PACKAGE_BYTES_MAX)}; "
+            "use a package of Fairway 0.13.2 or later, which is smaller",
         )
     old = _hosts_without(nodes, objects_pb2.BUILD_FEATURE_WHEELS)
     if old and _start_of(path).startswith(WHEEL_MAGIC):

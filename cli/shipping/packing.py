@@ -16,7 +16,7 @@ from typing import IO
 
 from cli import system
 from cli.file_chunks import file_chunks
-from cli.printing import words
+from cli.printing import humanize
 from proto.formats.shipped_files import (
     MOUNT_BYTES_MAX,
     MOUNT_FILES_MAX,
@@ -189,9 +189,9 @@ def _check_size(found: list[Found], shown: str) -> None:
     total = sum(sizes.values())
     if total > MOUNT_BYTES_MAX:
         raise TooLarge(
-            f"{shown} has {words.size(total)}; the maximum for a deploy is {words.size(MOUNT_BYTES_MAX)}"
+            f"{shown} has {humanize.size(total)}; the maximum for a deploy is {humanize.size(MOUNT_BYTES_MAX)}"
             + _largest(
-                [(os.fsdecode(name), words.size(size)) for name, size in sizes.most_common(LARGEST_SHOWN) if name]
+                [(os.fsdecode(name), humanize.size(size)) for name, size in sizes.most_common(LARGEST_SHOWN) if name]
             )
         )
 

@@ -12,7 +12,7 @@ from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.feature_level import require_level
 from cli.outside_files import report_crossings
-from cli.printing import words
+from cli.printing import humanize
 from cli.shipping.mounts import LocalMount, Settled, ShippingRefused, settle
 from cli.shipping.packing import Packed
 from proto import control_pb2, shipped_pb2
@@ -106,4 +106,4 @@ def _left_out(settled: Settled) -> Iterator[str]:
     for packed in settled.uploads.values():
         if packed.left_out:
             names = ", ".join(packed.left_out[:KEPT_SHOWN])
-            yield f"{words.plural(len(packed.left_out), 'socket or device')} stays here: {names}"
+            yield f"{humanize.plural(len(packed.left_out), 'socket or device')} stays here: {names}"

@@ -11,7 +11,7 @@ from pathlib import Path
 from cli.connection import Cluster
 from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.forecasts import warn_of_forecast
 from cli.questions import agrees, has_terminal
 from cli.shipping.package import OPERATION, check_hosts, pack_package
@@ -125,7 +125,7 @@ def _start(
         return output.print_result(options, reply, "No host needs it.")
     run = reply.run
     _take_over(cluster, plan, run)
-    started = f"Started {run.meta.name} on {words.plural(len(run.hosts), 'host')}: {work_text(spec)}"
+    started = f"Started {run.meta.name} on {humanize.plural(len(run.hosts), 'host')}: {work_text(spec)}"
     message = "\n".join([*_left_out(plan), started])
     if options.detach:
         return output.print_result(options, run, message)

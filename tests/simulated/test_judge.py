@@ -209,7 +209,7 @@ def test_scale_that_changes_nothing(cluster: Cluster, monkeypatch: pytest.Monkey
     assert deploy(cluster, 1) == 0
     cluster.fairway("scale", "shop/web=2")
     assert cluster.judge.checks[Rule.WORDS] == 2
-    monkeypatch.setattr("cli.printing.words.plural", lambda *_: "3 tasks")
+    monkeypatch.setattr("cli.printing.humanize.plural", lambda *_: "3 tasks")
     with fires(cluster, Rule.WORDS, "never scaled"):
         cluster.fairway("scale", "shop/web=2")
 

@@ -11,7 +11,7 @@ from cli.connection import connect
 from cli.credentials.exchange import parse_address
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.servers.reaching import private_note, with_context_addresses
 from proto import accounts_api_pb2 as api
@@ -113,10 +113,10 @@ def ls(options: argparse.Namespace) -> int:
         ("NAME", "KIND", "STATE", "EXPIRES", "AGE", "GRANTS"),
         lambda account: (
             account.meta.name,
-            words.enum(Account.Kind.DESCRIPTOR, account.kind),
+            humanize.enum(Account.Kind.DESCRIPTOR, account.kind),
             state_of(account, now).value,
             _time_left(account, now),
-            words.age(account.meta.created_unix_ms, now),
+            humanize.age(account.meta.created_unix_ms, now),
             ", ".join(map(_brief, account.grants)) or "-",
         ),
     )
@@ -128,7 +128,7 @@ def show(options: argparse.Namespace) -> int:
     account = reply.accounts[0]
     facts = {
         "Name": account.meta.name,
-        "Kind": words.enum(Account.Kind.DESCRIPTOR, account.kind),
+        "Kind": humanize.enum(Account.Kind.DESCRIPTOR, account.kind),
         "State": state_of(account, reply.now_unix_ms).value,
         "Created": _minute(account.meta.created_unix_ms, "") + f" by {account.created_by}" * bool(account.created_by),
         "Issued on": account.issued_on,
@@ -170,8 +170,8 @@ def _brief(grant: Grant) -> str:
 def _time_left(account: Account, now_unix_ms: int) -> str:
     if state_of(account, now_unix_ms) in (State.REVOKED, State.EXPIRED):
         return "-"
-    return f"in {words.duration(ends - now_unix_ms)}" if (ends := ends_unix_ms(account)) else "never"
+    return f"in {humanize.duration(ends - now_unix_ms)}" if (ends := ends_unix_ms(account)) else "never"
 
 
 def _minute(unix_ms: int, unset: str = "never") -> str:
-    return words.timestamp(unix_ms)[:16].replace("T", " ") if unix_ms else unset
+    return humanize.timestamp(unix_ms)[:16].replace("T", " ") if unix_ms else unset

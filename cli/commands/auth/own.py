@@ -14,7 +14,7 @@ from cli.commands.auth.grants import grants_table, grants_text
 from cli.connection import connect
 from cli.credentials import exchange
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto.accounts_api_pb2 import CheckAccessRequest, GetCallerRequest
 from proto.formats import keys, tickets
 from proto.process import durable
@@ -75,7 +75,7 @@ def whoami(options: argparse.Namespace) -> int:
     cluster = connect(options)
     cluster.tenant = ""  # this command must work even when the wrong tenant is selected
     caller = cluster.read("ask who you are").GetCaller(GetCallerRequest())
-    until = f", until {words.timestamp(caller.expires_unix_ms)}" if caller.expires_unix_ms else ""
+    until = f", until {humanize.timestamp(caller.expires_unix_ms)}" if caller.expires_unix_ms else ""
     text = f"{caller.actor} in cluster {caller.cluster_name}{until}\n\n{grants_table(caller.grants)}"
     return output.print_result(options, caller, caller.actor if options.quiet else text)
 

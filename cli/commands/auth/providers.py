@@ -12,7 +12,7 @@ from cli.connection import connect
 from cli.credentials import exchange
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from proto import oidc_api_pb2 as api
 from proto.formats import tickets
@@ -188,7 +188,7 @@ def _plain(view: api.ProviderView, addresses: list[str]) -> dict[str, Any]:
 
 
 def _type(provider: OidcProvider) -> str:
-    return words.enum(OidcProvider.Kind.DESCRIPTOR, provider.kind)
+    return humanize.enum(OidcProvider.Kind.DESCRIPTOR, provider.kind)
 
 
 def _rule_row(rule: OidcRule) -> tuple[str, ...]:

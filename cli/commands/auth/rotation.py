@@ -12,7 +12,7 @@ from cli import contexts
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.waiting import Wait, waiting
 from proto.formats import keys
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest
@@ -111,7 +111,7 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
         ("CA:         ", rotation.ca_replaced_unix_ms),
         ("Cluster key:", rotation.key_replaced_unix_ms),
     ):
-        yield f"{what} {f'replaced {words.timestamp(unix_ms)}' if unix_ms else 'never replaced'}"
+        yield f"{what} {f'replaced {humanize.timestamp(unix_ms)}' if unix_ms else 'never replaced'}"
     if reply.absent_nodes and rotation.number:
         yield f"Not waited for: {_listed(list(reply.absent_nodes))}. They catch up unless you remove them."
     if rotation.stolen:

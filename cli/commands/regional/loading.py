@@ -13,7 +13,7 @@ from cli.commands.images import opened, warn_of_containerd_options
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto.control_pb2 import LoadImageRequest
 
@@ -45,7 +45,7 @@ def load(options: argparse.Namespace) -> int:
             for image in reply.images:
                 loaded.append({"region": name, **output.plain(image)})
                 if options.output != "json":
-                    size = words.size(image.size_bytes)
+                    size = humanize.size(image.size_bytes)
                     print(f"Loaded {image.meta.name} in {name} ({size}, {image.manifest_digest})")
     if options.output == "json":
         output.print_json(loaded)

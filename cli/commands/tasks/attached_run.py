@@ -11,7 +11,7 @@ from cli.commands.tasks.exec import Session
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 from cli.progress.stages import ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, host_pb2, objects_pb2
@@ -39,7 +39,7 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
     timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else 0
     deadline_s = time.monotonic() + (timeout_ms / 1000 or _EVER_S)
     timed_out = CommandFailed(
-        operation, f"not done after {words.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT
+        operation, f"not done after {humanize.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT
     )
     try:
         task = _placed_task(cluster, operation, app, service, revision, deadline_s)

@@ -13,7 +13,7 @@ import time
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import resolve
 from proto.chaos_pb2 import ChaosReport, RunChaosRequest, TaskFault
 from spec.values import size_bytes
@@ -126,7 +126,7 @@ def _print_report(options: argparse.Namespace, report: ChaosReport) -> None:
     if options.output == "json":
         output.print_json(output.plain(report))
         return
-    outcome = words.enum(ChaosReport.Outcome.DESCRIPTOR, report.outcome).replace("_", " ")
+    outcome = humanize.enum(ChaosReport.Outcome.DESCRIPTOR, report.outcome).replace("_", " ")
     print(f"Ready:    {report.ready_before} before, {report.ready_min} at worst, {report.ready} at the end")
     print(f"Degraded: {report.degraded_ms / 1000:.1f} s of {report.elapsed_ms / 1000:.1f} s")
     print(f"Outcome:  {': '.join(filter(None, [outcome, report.message]))}")

@@ -15,7 +15,7 @@ from pathlib import Path
 from cli import system
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import resolve
 from proto import control_pb2, hands_pb2
 from proto.formats import tar_by_path
@@ -199,4 +199,4 @@ def _present(path: str) -> Present:
 
 
 def _amount(files: int, size_bytes: int) -> str:
-    return f"{words.plural(files, 'file')}, {words.size(size_bytes)}"
+    return f"{humanize.plural(files, 'file')}, {humanize.size(size_bytes)}"

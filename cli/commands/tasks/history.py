@@ -14,7 +14,7 @@ from typing import Any
 from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, sparklines, words
+from cli.printing import humanize, output, sparklines
 from cli.targets import resolve_all
 from proto import history_pb2 as history
 from proto.rules.history import UNITS
@@ -28,8 +28,8 @@ _NUMBERS_COLUMNS = 21  # width of a metric's mean and maximum, including padding
 _SHOWN = ["cpu", "memory"]  # default table columns for the kinds that have these and further metrics
 _WRITTEN: dict[str, Callable[[float], str]] = {
     "cores": lambda value: f"{100 * value:.1f}%",
-    "bytes": lambda value: words.size(round(value)),
-    "bytes/s": lambda value: f"{words.size(round(value))}/s",
+    "bytes": lambda value: humanize.size(round(value)),
+    "bytes/s": lambda value: f"{humanize.size(round(value))}/s",
     "1/s": lambda value: f"{value:.2f}/s" if value < 10 else f"{value:.0f}/s",
     "ratio": lambda value: f"{value:.0%}",
     "": lambda value: f"{round(value, 1):g}",

@@ -15,7 +15,7 @@ from cli.commands.runs import task_ids_of_run
 from cli.connection import Cluster, connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.streams import follow
 from cli.targets import deployed_app_here, resolve_all
 from proto import control_pb2, host_pb2
@@ -188,7 +188,7 @@ class Printer:
             name += f" (ended {chunk.task_id[:ID_LENGTH_SHOWN]})" if labelled else ""
             prefix += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
         if options.timestamps and line.unix_ns:
-            prefix += words.timestamp(line.unix_ns // 1_000_000) + " "
+            prefix += humanize.timestamp(line.unix_ns // 1_000_000) + " "
         if is_error:
             sys.stdout.flush()  # preserves the order when both streams share a destination
         stream.buffer.write(prefix.encode() + text + b"\n")

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from cli.commands.tasks import history
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import full_name, list_services, resolve, resolve_all
 from proto import control_pb2, hands_pb2
 
@@ -75,13 +75,13 @@ def rows(before: Usages, now: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[st
                 usage.name,
                 usage.node,
                 "-" if percent is None else f"{percent:.1f}",
-                words.size(usage.memory_bytes),
-                words.size(limit) if limit else "-",
+                humanize.size(usage.memory_bytes),
+                humanize.size(limit) if limit else "-",
                 f"{100 * usage.memory_bytes / limit:.1f}" if limit else "-",
-                words.size(usage.received_bytes),
-                words.size(usage.sent_bytes),
-                words.size(usage.read_bytes),
-                words.size(usage.written_bytes),
+                humanize.size(usage.received_bytes),
+                humanize.size(usage.sent_bytes),
+                humanize.size(usage.read_bytes),
+                humanize.size(usage.written_bytes),
                 str(usage.processes),
             )
         )
@@ -171,7 +171,7 @@ def _process_row(process: hands_pb2.TaskProcess, wide: bool) -> Sequence[str]:
         process.user,
         process.state,
         f"{process.cpu_millis / 10:.1f}",
-        words.size(process.memory_bytes),
-        words.duration(process.age_ms),
+        humanize.size(process.memory_bytes),
+        humanize.duration(process.age_ms),
         process.command,
     )

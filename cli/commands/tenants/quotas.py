@@ -8,14 +8,17 @@ from collections.abc import Callable
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from spec.formatting import names_text
 from spec.table import Field
 from spec.tenants import QUOTA, needs_isolation_level
 
-_SHOWN: dict[str, Callable[[int], str]] = {"millis": words.cores, "bytes": words.size}  # by unit; others are counts
+_SHOWN: dict[str, Callable[[int], str]] = {
+    "millis": humanize.cores,
+    "bytes": humanize.size,
+}  # by unit; others are counts
 _OF_ALL_BUILDS = ("tasks", "cpu", "memory", "ports", "volumes")
 
 

@@ -11,7 +11,7 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.waiting import Wait, waiting
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
@@ -108,13 +108,13 @@ def ls(options: argparse.Namespace) -> int:
         marks |= {"of an earlier volume": each.earlier_volume, "of older data": each.behind}
         kind = ", ".join([KIND_LABELS.get(each.kind, each.kind), *filter(marks.get, marks)])
         subject = each.volume or each.cluster_name
-        size = words.size(each.bytes) if each.files else "-"
+        size = humanize.size(each.bytes) if each.files else "-"
         maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"
         return (
             each.id[:ID_CHARACTERS],
             subject,
             _time(each),
-            words.age(each.unix_ms, now),
+            humanize.age(each.unix_ms, now),
             kind,
             each.target,
             size,
@@ -124,7 +124,7 @@ def ls(options: argparse.Namespace) -> int:
     headings = ("BACKUP", "VOLUME" if volume else "CLUSTER", "TIME", "AGE", "KIND", "TARGET", "SIZE", "MADE BY")
     code = output.print_list(options, reply.snapshots, lambda snapshot: snapshot.id[:ID_CHARACTERS], headings, row)
     if (last := reply.restored).id and options.output != "json" and not options.quiet:
-        age = words.age(last.result.finished_unix_ms, now)
+        age = humanize.age(last.result.finished_unix_ms, now)
         print(
             f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {describe_restore(last)}."
         )
@@ -185,16 +185,16 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     result = started.run.result
     if result.error:
         return f"Cancelled {_doing(started)}."
-    took = words.duration(result.finished_unix_ms - run.started_unix_ms)
+    took = humanize.duration(result.finished_unix_ms - run.started_unix_ms)
     if run.HasField("restore"):
         backup = run.restore
         source = f"{backup.id[:ID_CHARACTERS]} ({KIND_LABELS.get(backup.kind, backup.kind)} of {_time(backup)})"
         return f"Restored {f'{run.path} in ' * bool(run.path)}{started.name} from backup {source} in {took}."
     backup = result.snapshot
-    amount = f"{words.size(result.bytes)}, {words.size(result.added_bytes)} new"
+    amount = f"{humanize.size(result.bytes)}, {humanize.size(result.added_bytes)} new"
     line = f"Backed up {started.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {took}: {amount}."
     if backup.files_id:
-        line += f"\nIt has a dump of {words.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
+        line += f"\nIt has a dump of {humanize.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
     if backup.kind == LIVE:
         line += "\nThis is a live copy: tasks could change its files meanwhile. A database needs a dump or a snapshot."
     return line
@@ -224,7 +224,7 @@ def _wait(wait: Wait, operation: str, started: messages.StartedBackups.Started) 
 
 
 def _progress(progress: messages.BackupProgress) -> str:
-    amount = f", {words.size(progress.bytes)}" if progress.bytes else ""
+    amount = f", {humanize.size(progress.bytes)}" if progress.bytes else ""
     if progress.total_bytes:
-        amount += f" of {words.size(progress.total_bytes)} ({min(progress.bytes / progress.total_bytes, 1):.0%})"
+        amount += f" of {humanize.size(progress.total_bytes)} ({min(progress.bytes / progress.total_bytes, 1):.0%})"
     return (progress.phase or "starting") + amount * bool(progress.bytes)

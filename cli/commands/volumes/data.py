@@ -17,7 +17,7 @@ from typing import BinaryIO, cast
 from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import volume_data_pb2 as messages
 from proto.process import durable
 from proto.storage_pb2 import ExportVolumeRequest
@@ -53,7 +53,7 @@ def import_volume(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
-        amount = f"{words.plural(reply.files, 'file')}, {words.size(reply.bytes)}"
+        amount = f"{humanize.plural(reply.files, 'file')}, {humanize.size(reply.bytes)}"
         print(f"Filled the volume {reply.volume or options.volume} on {reply.node} ({amount})")
         print_undo(reply.trash_id)
     return EXIT_OK

@@ -11,7 +11,7 @@ from cli.commands.volumes.changes import wait_for_volume
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
 from cli.printing.plain_text import harmless
 from cli.questions import agrees, asks_first
@@ -40,9 +40,9 @@ def ls(options: argparse.Namespace) -> int:
             origin_of(entry),
             entry.reason,
             entry.node or "-",
-            words.size(entry.size_bytes) if entry.HasField("size_bytes") else "-",
-            words.age(entry.since_unix_ms, now),
-            f"in {words.duration(max(entry.expires_unix_ms - now, 0))}" if entry.expires_unix_ms else "never",
+            humanize.size(entry.size_bytes) if entry.HasField("size_bytes") else "-",
+            humanize.age(entry.since_unix_ms, now),
+            f"in {humanize.duration(max(entry.expires_unix_ms - now, 0))}" if entry.expires_unix_ms else "never",
         )
 
     headings = ("ID", "ORIGIN", "CAUSE", "HOST", "SIZE", "AGE", "EXPIRES")

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.news import News
 from cli.progress.stages import Progress, deploy_progress, drain_progress, render
@@ -125,14 +125,14 @@ def test_tables_are_aligned_and_cut_on_terminals_only() -> None:
     [(0, "0s"), (59_999, "59s"), (200_000, "3m"), (7_800_000, "2h10m"), (90_000_000, "1d1h"), (10**9, "11d")],
 )
 def test_durations(milliseconds: int, expected: str) -> None:
-    assert words.duration(milliseconds) == expected
+    assert humanize.duration(milliseconds) == expected
 
 
 @pytest.mark.parametrize(
     ("count", "expected"), [(0, "0B"), (999, "999B"), (1536, "1.5K"), (512 << 20, "512M"), (3 << 40, "3T")]
 )
 def test_sizes(count: int, expected: str) -> None:
-    assert words.size(count) == expected
+    assert humanize.size(count) == expected
 
 
 def test_json_has_every_field_numbers_as_numbers_and_enums_as_words() -> None:

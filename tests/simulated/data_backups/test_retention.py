@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cli.printing import words
+from cli.printing import humanize
 from tests.simulated.access.accounts import add_account, grant
 from tests.simulated.alerts import Watch
 from tests.simulated.backups import add_target
@@ -45,7 +45,7 @@ def test_a_backup_that_has_shrunk_displaces_nothing_until_it_is_accepted(one: Cl
     listed = one.json("volume", "backups", "db/data")
     assert [(each["shrunk"], each["manual"]) for each in listed] == [(False, False), (True, True), (True, False)]
     assert int(listed[0]["bytes"]) >= 3 << 20
-    assert words.size(int(listed[0]["bytes"])) in one.fairway("volume", "backups", "db/data").stdout
+    assert humanize.size(int(listed[0]["bytes"])) in one.fairway("volume", "backups", "db/data").stdout
     assert "has only" in one.fairway("backup", "verify", "--from", "offsite", ok=False).stdout
     assert "has shrunk" in one.fairway("volume", "restore", "db/data", "--as", "copy").stderr
     assert "last good one" in refused(one, "backup", "rm", "--volume", "db/data", full)
