@@ -1,8 +1,8 @@
 """Builds Debian root file systems ("trees") for lab hosts by installing real packages into a folder.
 
-A tree holds what Fairway needs, the programs of neighbours.py, and the Python packages of Fairway, both installed (for
-hosts that run this source tree) and as files (for `install.sh`, since a lab host has no network outside the lab).
-It is made once and never changed: hosts write into layers over it.
+Each holds Fairway's dependencies and the programs of neighbours.py. The Python dependencies are both installed (for
+hosts that run this source tree) and kept as wheels (for `install.sh`, since a lab host has no network outside the lab).
+It is built once and never changed: hosts write into overlay layers above it.
 """
 
 from __future__ import annotations
@@ -20,27 +20,47 @@ from lab.layout import CACHE, LabError
 
 RELEASES = {"12": "bookworm", "13": "trixie", "testing": "testing"}
 SOURCE = Path(__file__).parent.parent
-PROGRAMS = "/opt/lab/bin"  # where a host with a tree finds the source tree's programs
+PROGRAMS = "/opt/lab/bin"  # where a lab host finds the launchers of this checkout's programs
 WHEELS = "/opt/lab/wheels"
-_MAKE_TIMEOUT_SECONDS = 1800
+_BUILD_TIMEOUT_SECONDS = 1800
 _PACKAGES = (
-    *("ca-certificates", "containerd", "crun", "iproute2", "nftables", "python3", "python3-venv", "runc", "sqlite3"),
-    *(
-        "tini",
-        "util-linux",
-        "wireguard-go",
-        "btrfs-progs",
-        "e2fsprogs",
-        "xfsprogs",
-        "restic",
-        "tzdata",
-    ),  # the packages up to here are those that install.sh needs
-    *("busybox-static", "curl", "iptables", "procps"),
-    *("dbus", "docker-cli", "docker.io", "firewalld", "openssh-client", "openssh-server", "ufw", "unbound"),
-    *("passwd", "sudo", "systemd"),
+    # What install.sh needs.
+    "ca-certificates",
+    "containerd",
+    "crun",
+    "iproute2",
+    "nftables",
+    "python3",
+    "python3-venv",
+    "runc",
+    "sqlite3",
+    "tini",
+    "util-linux",
+    "wireguard-go",
+    "btrfs-progs",
+    "e2fsprogs",
+    "xfsprogs",
+    "restic",
+    "tzdata",
+    # What the lab and the tests need.
+    "busybox-static",
+    "curl",
+    "iptables",
+    "procps",
+    "dbus",
+    "docker-cli",
+    "docker.io",
+    "firewalld",
+    "openssh-client",
+    "openssh-server",
+    "ufw",
+    "unbound",
+    "passwd",
+    "sudo",
+    "systemd",
 )
 # Package scripts run without a network, so that installing them cannot affect the machine.
-_INSTALL = r"""
+_INSTALL_SCRIPT = r"""
 set -euo pipefail
 release=$1 tree=$2 mirror=$3; shift 3
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C PATH=/usr/sbin:/usr/bin:/sbin:/bin
@@ -80,7 +100,7 @@ if [ "$release" = testing ]; then # for hosts that stand in for Ubuntu
 fi
 mkdir -p "$tree/opt/lab"
 """
-_ADD_PYTHON_PACKAGES = r"""
+_PYTHON_PACKAGES_SCRIPT = r"""
 set -euo pipefail
 tree=$1 python=$2 version=$3
 for lock in build requirements; do # by the machine's pip, as it is set up here
@@ -95,7 +115,7 @@ unshare --net chroot "$tree" bash -euo pipefail -c '
     bin/pip install --quiet --no-build-isolation -r requirements.lock'
 """
 _VERSION_MARKER = re.compile(r" ; python_full_version (<|>=) '3\.(\d+)'")
-_PROGRAM = """#!/opt/lab/bin/python
+_LAUNCHER = """#!/opt/lab/bin/python
 import sys
 from {module}.main import main
 sys.exit(main())
@@ -103,14 +123,14 @@ sys.exit(main())
 
 
 def tree(release: str, progress: Callable[[str], None]) -> Path:
-    """Returns the tree for a key of RELEASES, building it unless cached."""
+    """Returns the root file system for a key of RELEASES, building it unless cached."""
     if release not in RELEASES:
         raise LabError(f"there is no tree of Debian {release!r}; there are: {', '.join(RELEASES)}")
-    folder = CACHE / "trees" / f"{release}-{_key()}"
+    folder = CACHE / "trees" / f"{release}-{_cache_key()}"
     folder.parent.mkdir(parents=True, exist_ok=True)
     if folder.exists():
         return folder
-    if not _locks():
+    if not _lock_files():
         raise LabError(f"hosts with packages of their own need Fairway's source tree; {SOURCE} is none")
     if shutil.which("mmdebstrap") is None:
         raise LabError("hosts with packages of their own need mmdebstrap: apt-get install mmdebstrap")
@@ -120,7 +140,7 @@ def tree(release: str, progress: Callable[[str], None]) -> Path:
             progress(f"installing Debian {release} for the hosts in {folder}; this takes a few minutes, once")
             for old in folder.parent.glob(f"{release}-*"):
                 shutil.rmtree(old)
-            _make(release, folder)
+            _build(release, folder)
     return folder
 
 
@@ -130,34 +150,34 @@ def machine_release() -> str:
     return next((key for key, name in RELEASES.items() if f"VERSION_CODENAME={name}" in text), "12")
 
 
-def _make(release: str, folder: Path) -> None:
+def _build(release: str, folder: Path) -> None:
     staging = folder.with_name(f"{folder.name}.new")
     log = folder.with_name(f"{release}.log")
     log.unlink(missing_ok=True)
     if not (staging / "opt/lab").exists():
-        run_script(log, _INSTALL, RELEASES[release], str(staging), debian_mirror(), *_PACKAGES)
+        run_script(log, _INSTALL_SCRIPT, RELEASES[release], str(staging), debian_mirror(), *_PACKAGES)
     minor = int(next(staging.glob("usr/lib/python3.*")).name.partition(".")[2])
-    for lock in _locks():
-        (staging / "opt/lab" / lock.name).write_text(for_python(lock.read_text(), minor))
-    run_script(log, _ADD_PYTHON_PACKAGES, str(staging), sys.executable, f"3.{minor}")
+    for lock in _lock_files():
+        (staging / "opt/lab" / lock.name).write_text(filter_lock_file(lock.read_text(), minor))
+    run_script(log, _PYTHON_PACKAGES_SCRIPT, str(staging), sys.executable, f"3.{minor}")
     for name, module in (
         ("fairway", "cli"),
         ("fairwayd", "daemon"),
         ("fairway-upgrade-host", "daemon.upgrade"),
     ):
         program = staging / PROGRAMS.lstrip("/") / name
-        program.write_text(_PROGRAM.format(module=module))
+        program.write_text(_LAUNCHER.format(module=module))
         program.chmod(0o755)
     for packages in staging.glob("opt/lab/lib/python3*/site-packages"):
         (packages / "source.pth").write_text(f"{SOURCE}\n")
     staging.rename(folder)
 
 
-def _locks() -> list[Path]:
+def _lock_files() -> list[Path]:
     return sorted((SOURCE / "packaging").glob("*.lock"))
 
 
-def for_python(lock: str, minor: int) -> str:
+def filter_lock_file(lock: str, minor: int) -> str:
     """Filters a lock file for Python 3.`minor`, since pip would evaluate markers for its own version."""
     kept = []
     for entry in re.split(r"\n(?=\w)", lock):
@@ -171,19 +191,19 @@ def run_script(log: Path, script: str, *arguments: str) -> None:
     """Runs a bash script in a mount namespace of its own, and appends its output to `log`. Raises LabError."""
     with log.open("ab") as output:
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 ["unshare", "--mount", "bash", "-c", script, "bash", *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                timeout=_MAKE_TIMEOUT_SECONDS,
+                timeout=_BUILD_TIMEOUT_SECONDS,
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            raise LabError(f"hosts' packages took longer than {_MAKE_TIMEOUT_SECONDS} s; see {log}") from None
-    if done.returncode != 0:
-        last = " ".join(log.read_text(errors="replace").splitlines()[-3:])
-        raise LabError(f"the hosts' packages could not be installed; {log} ends with: {last}")
+            raise LabError(f"hosts' packages took longer than {_BUILD_TIMEOUT_SECONDS} s; see {log}") from None
+    if result.returncode != 0:
+        log_tail = " ".join(log.read_text(errors="replace").splitlines()[-3:])
+        raise LabError(f"the hosts' packages could not be installed; {log} ends with: {log_tail}")
 
 
 def debian_mirror() -> str:
@@ -195,12 +215,12 @@ def debian_mirror() -> str:
         timeout=60,
         check=False,
     )
-    found = [line for line in listing.stdout.splitlines() if line.rstrip("/").endswith("/debian")]
-    return found[0] if found else "http://deb.debian.org/debian"
+    mirrors = [line for line in listing.stdout.splitlines() if line.rstrip("/").endswith("/debian")]
+    return mirrors[0] if mirrors else "http://deb.debian.org/debian"
 
 
-def _key() -> str:
-    """Returns a cache key that covers all inputs of a tree."""
-    parts = [_INSTALL, _ADD_PYTHON_PACKAGES, _PROGRAM, *_PACKAGES, str(SOURCE)]
-    parts += [path.read_text() for path in _locks()]
+def _cache_key() -> str:
+    """Returns a cache key that covers all inputs of a root file system."""
+    parts = [_INSTALL_SCRIPT, _PYTHON_PACKAGES_SCRIPT, _LAUNCHER, *_PACKAGES, str(SOURCE)]
+    parts += [path.read_text() for path in _lock_files()]
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()[:12]

@@ -16,14 +16,20 @@ from operator import attrgetter
 from net.policy import Policy, Selector
 from proto.rules import ports
 
-# TCP, where the proxy listens on the tunnel address: for local members of the mesh, for other proxies, for rate limits.
-MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT = 7450, 7451, 7452
-WEB_PAGE_PORT = 7454  # of voters, for the proxies; 7453 is in dns_ports.py
+# The TCP ports on which the proxy listens at the tunnel address.
+MESH_OUT_PORT = 7450  # for local members of the mesh
+MESH_IN_PORT = 7451  # for other proxies
+COUNTER_PORT = 7452  # for rate limits
+
+WEB_PAGE_PORT = 7454  # where voters serve the web page to the proxies; 7453 is in dns_ports.py
 CROSSING_PORT = 7455  # TCP, on the tunnel address: calls of local tasks that may go to another region
 GATEWAY_PORT = 7456  # TCP, on hosts that serve routes: calls from other regions
 PROBE_PORT = ports.PROBE
-HOST_KEY, FRONTEND_KEY = attrgetter("node_id"), attrgetter("service_id")
-ENDPOINT_KEY, NETWORK_KEY = attrgetter("task_id"), attrgetter("network_id")
+
+HOST_KEY = attrgetter("node_id")
+FRONTEND_KEY = attrgetter("service_id")
+ENDPOINT_KEY = attrgetter("task_id")
+NETWORK_KEY = attrgetter("network_id")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,11 +50,11 @@ class Encryption:
 class NetworkConfig:
     """Holds the settings of the whole cluster."""
 
-    host_pool: str  # hosts' blocks are cut from it
+    host_pool: str  # each host's address block is allocated from it
     vip_pool: str  # services' virtual addresses come from it
     vxlan_id: int = 4077
     vxlan_port: int = 8472  # UDP, on the underlay
-    mtu_bytes: int = 0  # of task interfaces; 0: the underlay's less the tunnel's 50
+    mtu_bytes: int = 0  # of task interfaces; 0: the underlay's MTU minus 50 bytes of tunnel overhead
     trusted_cidrs: tuple[str, ...] = ()  # outside sources that may reach VIPs and tasks directly
     dns_domain: str = "fairway.internal"
     ipv6_prefix: str = ""  # the /96 into which all cluster addresses are mapped; empty: IPv4 only
@@ -64,29 +70,31 @@ class Host:
 
     node_id: str
     name: str
-    address: str  # on the underlay; of a host in another site, inside the tunnel between sites
-    block: str  # of its tasks' addresses
+    address: str  # on the underlay; for a host in another site, its address inside the tunnel between sites
+    block: str  # the CIDR of its tasks' addresses
     tunnel_address: str  # the first address of its block
     tunnel_mac: str
-    ordinal: int  # 1..65535, unique in the cluster: its connection mark and return table
+    ordinal: int  # 1..65535, unique in the cluster: numbers its connection mark and its routing table for replies
     zone: str = ""  # used on the local host to prefer nearby endpoints
     keys: tuple[tuple[int, bytes], ...] = ()  # (epoch, public key) for each epoch that it receives
     other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
-    daemon_ports: tuple[int, ...] = ()  # TCP, at which its fairwayd serves
+    daemon_ports: tuple[int, ...] = ()  # the TCP ports of its fairwayd
     partial: bool = False  # it knows only the endpoints that it needs, so an unknown address may be a task's
     in_other_site: bool = False  # relative to the local host
     public_address: str = ""
     serves_routes: bool = False  # if the cluster has any
-    open_metrics_port: int = 0  # TCP, where its settings open that port to tasks
+    open_metrics_port: int = 0  # its TCP metrics port, if its settings open that to tasks
 
 
 @dataclass(frozen=True, slots=True)
 class Port:
+    """Describes one port of a service."""
+
     protocol: str  # "tcp", "udp" or "sctp"
     target: int  # in the container
     published: int = 0  # on every host; 0: not published
     address: str = ""  # published only at this address, on hosts that have it; empty: everywhere
-    host_mode: bool = False  # published on hosts with a task of the service only, and leads to that task
+    host_mode: bool = False  # published only on hosts with a task of the service, and forwarded to that task
     name: str = ""  # for SRV records
 
 
@@ -95,7 +103,7 @@ class Balance:
     """Describes how a service's connections are spread over its ready endpoints."""
 
     policy: str = "random"  # or "round-robin", "weighted", "source-hash", "least-loaded"
-    local_first: bool = False  # those on the same host while there are any, then those in the same zone
+    local_first: bool = False  # prefer endpoints on the same host, then those in the same zone
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +111,7 @@ class Export:
     """Describes which ports of a service other regions may call."""
 
     ports: tuple[int, ...]  # TCP
-    regions: tuple[str, ...] = ()  # none: all
+    regions: tuple[str, ...] = ()  # empty: all
     failover: bool = False
     restricted_port: int = 0  # the mesh lets only some callers reach it, so other regions need a rule that names them
 
@@ -124,7 +132,7 @@ class Import:
     tenant: str
     app: str
     service: str
-    vip: str  # of this cluster; empty: none yet
+    vip: str  # its virtual IP address in this cluster; empty: none yet
     ports: tuple[ImportedPort, ...] = ()
     isolated: bool = False  # its tenant is isolated in its own region
     labels: tuple[tuple[str, str], ...] = ()  # unknown for services of other regions
@@ -138,10 +146,10 @@ class Frontend:
     service: str
     app: str
     tenant: str
-    vip: str  # empty: none; DNS then answers the addresses of ready tasks
+    vip: str  # its virtual IP address; empty: DNS answers with the addresses of ready tasks
     ports: tuple[Port, ...] = ()
     networks: tuple[str, ...] = ()  # ids
-    aliases: tuple[tuple[str, str], ...] = ()  # (network id, further name, known within that network only)
+    aliases: tuple[tuple[str, str], ...] = ()  # (network id, alias that resolves only within that network)
     # (network id, an address of either family that leads to its task from that network only)
     fixed_addresses: tuple[tuple[str, str], ...] = ()
     balance: Balance = Balance()
@@ -149,8 +157,8 @@ class Frontend:
     policy: Policy | None = None  # its own policy, in addition to standalone ones
     export: Export | None = None
     held: bool = False  # without a backend, first packets are dropped rather than refused, so clients repeat them
-    follows_primary: bool = False  # it has the name standby.SERVICE
-    lost_members: tuple[tuple[int, str], ...] = ()  # (slot, address) of tasks that keep only their name
+    follows_primary: bool = False  # it has a primary probe, and the DNS name standby.SERVICE
+    lost_members: tuple[tuple[int, str], ...] = ()  # (slot, address) of lost tasks, which keep their DNS name
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,15 +174,15 @@ class Endpoint:
     networks: tuple[str, ...] = ()  # ids
     weight: int = 1  # its share under weighted balancing
     zone: str = ""  # of its host
-    hostname: str = ""  # that its service has given it
-    primary: bool = False  # it claims the role; when that ends, its balanced connections are reset
+    hostname: str = ""  # as set by its service
+    primary: bool = False  # it claims the primary role; when that ends, its balanced connections are reset
     standby: bool = False  # not ready only because it is not the primary
     avoided: bool = False  # its host is silent: it gets no new connections here, but keeps its names and UDP flows
     runs_nginx: bool = False
     starting: bool = False  # while no task is ready, the VIP leads to it
-    stopping: bool = False  # the same, and so do published ports
-    ipv4_only: bool = False  # none of its ports takes IPv6
-    ipv6_only: bool = False  # one of its ports takes no IPv4
+    stopping: bool = False  # while no task is ready, the VIP and published ports lead to it
+    ipv4_only: bool = False  # none of its ports accepts IPv6
+    ipv6_only: bool = False  # one of its ports does not accept IPv4
     suspended: bool = False  # its host is down: it has no names, and keeps only its connections and permissions
     relieved: bool = False  # it is suspended, and other tasks can take its clients
     refused: bool = False  # it is suspended, and new connections to its own address fail at once
@@ -182,15 +190,17 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class NetworkInfo:
+    """Describes one of an app's networks."""
+
     network_id: str
     ordinal: int  # 1.., unique in the cluster
     name: str
     app: str
     tenant: str
-    internal: bool = False  # no way out of the cluster
+    internal: bool = False  # members cannot reach anything outside the cluster
     ipv6_disabled: bool = False  # members do not reach each other by IPv6 within it
-    closed: bool = False  # members reach each other only where a policy says so
-    shared_name: str = ""  # what Docker and other apps call it
+    closed: bool = False  # members reach each other only where a policy allows it
+    shared_name: str = ""  # its name for Docker and other apps
     ipv6_wanted: bool = False  # its file asks for IPv6
 
 
@@ -201,7 +211,7 @@ class LocalTask:
     task_id: str
     address: str
     networks: tuple[str, ...] = ()  # ids
-    dns_servers: tuple[str, ...] = ()  # resolve its outside names; empty: the host's
+    dns_servers: tuple[str, ...] = ()  # resolve names outside the cluster; empty: the host's
     service_id: str = ""
     links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
     tenant: str = ""
@@ -209,15 +219,19 @@ class LocalTask:
 
 @dataclass(frozen=True, slots=True)
 class Mesh:
+    """Describes which traffic goes through this host's mesh proxy."""
+
     tasks: frozenset[str] = frozenset()  # addresses of the members on this host
-    ports: frozenset[tuple[str, int]] = frozenset()  # (VIP or task, TCP port) that only the proxy leads to
+    ports: frozenset[tuple[str, int]] = frozenset()  # (VIP or task, TCP port) reachable only through the proxy
 
 
 @dataclass(frozen=True, slots=True)
 class Regions:
+    """Describes this host's connections to other regions."""
+
     name: str = ""  # this cluster's region
     imports: tuple[Import, ...] = ()
-    crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) that lead to the proxy
+    crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) redirected to the proxy
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,7 +266,7 @@ class Counters:
     silent_host_count: int = 0  # times that a host was suspected
     dns_query_count: int = 0
     dns_forwarded_count: int = 0
-    dns_refused_count: int = 0  # over a limit: too many at once
+    dns_refused_count: int = 0  # refused because too many were in progress
     dns_failure_count: int = 0
     dns_stale_count: int = 0  # expired answers, served because no upstream server answered
     last_drift: tuple[str, ...] = field(default=())  # at most 20 descriptions

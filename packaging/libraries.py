@@ -16,7 +16,7 @@ from typing import Any
 from building import PACKAGING, PIP, digest, run, say
 
 from lab.layout import CACHE
-from lab.trees import for_python
+from lab.trees import filter_lock_file
 
 PYTHON_MINORS = (11, 12, 13, 14)  # Debian 12, Ubuntu 24.04, Debian 13, Ubuntu 26.04
 GLIBC_MINORS = range(17, 37)  # up to that of Debian 12
@@ -48,7 +48,7 @@ class Wheels:
 
     def of(self, minor: int) -> dict[str, Path]:
         """Returns the wheels that requirements.lock names for Python 3.`minor`, by name. Their hashes must match."""
-        lock = for_python((PACKAGING / "requirements.lock").read_text(), minor)
+        lock = filter_lock_file((PACKAGING / "requirements.lock").read_text(), minor)
         folder = self.cache / "wheels" / f"3.{minor}-{hashlib.sha256(lock.encode()).hexdigest()[:12]}"
         if not folder.exists():
             say(f"downloading the libraries for Python 3.{minor}")

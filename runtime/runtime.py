@@ -28,13 +28,13 @@ from runtime.cdi.model import CdiEdits
 from runtime.containerd import runtimes as oci_runtimes
 from runtime.containerd.connection import Connection
 from runtime.containerd.containers import Containers
-from runtime.containerd.events import EventFan, Subscription, decode
+from runtime.containerd.events import EventBroadcaster, Subscription, decode
 from runtime.containerd.fifos import FifoKeeper
 from runtime.containerd.layers import Layers
 from runtime.errors import MissingFeature, NotFound, RuntimeFailure, TimedOut, Unavailable
 from runtime.exec.attach import AttachSession
 from runtime.exec.exec import ExecSession, ProcessRequest
-from runtime.exec.leftovers import end_left, left_behind
+from runtime.exec.leftovers import end_leftovers, find_leftovers
 from runtime.images.accounts import Accounts
 from runtime.images.manifests import host_architecture
 from runtime.images.space import ImageSpaces
@@ -53,10 +53,8 @@ from runtime.model import (
     ObservedContainer,
     RuntimeSettings,
 )
-from runtime.oci import apparmor, devices
+from runtime.oci import apparmor, devices, joined_namespaces, mount_checks
 from runtime.oci import build as oci_spec
-from runtime.oci import joined_namespaces as joining
-from runtime.oci import mount_checks as mounted
 from runtime.oci import process as process_spec
 from runtime.oci.user_namespaces import Stage, Staging
 from runtime.written import LayerEntry, Written, classify, entries_of
@@ -84,13 +82,13 @@ class Runtime:
         self.cdi = CdiFolders(settings.cdi_folders)
         self.images = ImageStore(self._connection, settings.snapshotter, settings.run_folder / "work")
         self.spaces = ImageSpaces(self._connection, self.images, settings.snapshotter)
-        self._fan = EventFan()
+        self._broadcaster = EventBroadcaster()
         self._nursery: trio.Nursery | None = None
-        self.logs: TaskLogs | None = None  # until it runs
-        self._starting = FairSlots(settings.parallel_starts_max)
-        self._deleting = trio.CapacityLimiter(settings.parallel_starts_max)
-        self._making: set[str] = set()
-        self._out_of_memory: set[str] = set()
+        self.logs: TaskLogs | None = None  # None until `run` starts
+        self._start_slots = FairSlots(settings.parallel_starts_max)
+        self._delete_limiter = trio.CapacityLimiter(settings.parallel_starts_max)
+        self._being_created: set[str] = set()
+        self._out_of_memory: set[str] = set()  # ids of containers that had an OOM event
         self._started_ms: OrderedDict[str, int] = OrderedDict()
         self._accounts = Accounts(self.images)
         self._staging = Staging(settings.user_ids_first, settings.run_folder / "staged")
@@ -135,11 +133,14 @@ class Runtime:
             self._nursery = nursery
             self.logs = TaskLogs(self._settings, nursery, self._keeper)
             nursery.start_soon(self._connection.run, self._on_event, self._on_connected)
-            nursery.start_soon(end_left, self._connection, left_behind(self._settings.run_folder / "exec"))
+            nursery.start_soon(end_leftovers, self._connection, find_leftovers(self._settings.run_folder / "exec"))
             task_status.started()
 
     def network_maker(self, spec: objects_pb2.ContainerSpec) -> Callable[[Path], None] | None:
-        """Returns a function that creates and mounts the container's network namespace, or None if any will do."""
+        """Returns a function that creates and mounts the container's network namespace.
+
+        Returns None if an ordinary namespace works.
+        """
         return self._staging.make_network if spec.isolation.user_namespace else None
 
     async def wait_changed(self) -> None:
@@ -155,7 +156,7 @@ class Runtime:
 
         It yields RESYNC first, and again whenever events may have been lost: after a reconnection or a queue overflow.
         """
-        return self._fan.subscribe()
+        return self._broadcaster.subscribe()
 
     async def user_of(self, image_digest: str, spec: objects_pb2.ContainerSpec) -> ProcessUser:
         """Resolves the user of the container's main process. Raises InvalidRequest or NotFound."""
@@ -165,8 +166,8 @@ class Runtime:
     async def create(self, request: ContainerRequest) -> None:
         """Creates the container and its process, which waits for `start`, and begins logging its output.
 
-        Raises InvalidRequest, NotFound (no such image), AlreadyExists, CannotStart, NoSpace, Unavailable;
-        then nothing of it is left.
+        Raises InvalidRequest, NotFound (no such image), AlreadyExists, CannotStart, NoSpace or Unavailable.
+        A failed call leaves nothing behind.
         """
         spec = request.spec
         if spec.init and self._host.init_path is None:
@@ -189,25 +190,25 @@ class Runtime:
                 *(self._settings.allowed_devices if request.configured_devices else ()),
                 *request.allowed_devices,
             )
-            found = await trio.to_thread.run_sync(devices.resolve, spec.devices, allowed)
-            request = dataclasses.replace(request, devices=found)
-        held = joining.held(request, self._settings.run_folder / "staged", self.init_pid)
-        slot = self._starting.taken(request.tenant)
-        async with held as joined, self._staging.staged(request) as (staged, stage), slot:
+            resolved_devices = await trio.to_thread.run_sync(devices.resolve, spec.devices, allowed)
+            request = dataclasses.replace(request, devices=resolved_devices)
+        shared_namespaces = joined_namespaces.held(request, self._settings.run_folder / "staged", self.init_pid)
+        slot = self._start_slots.taken(request.tenant)
+        async with shared_namespaces as joined, self._staging.staged(request) as (staged, stage), slot:
             oci = joined.applied(oci_spec.build(staged, image, user, self._host))
             if request.cdi_devices:
-                cdi_edits.apply(oci, await trio.to_thread.run_sync(self._edits, request.cdi_devices))
-            self._making.add(request.id)
+                cdi_edits.apply(oci, await trio.to_thread.run_sync(self._cdi_edits, request.cdi_devices))
+            self._being_created.add(request.id)
             try:
                 await self._create(joined.checked(staged), oci, stage)
             finally:
-                self._making.discard(request.id)
+                self._being_created.discard(request.id)
 
-    def _edits(self, names: Sequence[str]) -> CdiEdits:
+    def _cdi_edits(self, names: Sequence[str]) -> CdiEdits:
         return cdi_edits.filled(self.cdi.look().edits_of(names, self.cdi.folders))
 
     @contextmanager
-    def log_held(self, task_id: str) -> Iterator[None]:
+    def hold_log(self, task_id: str) -> Iterator[None]:
         """Keeps a task's log open for followers while its containers run in sequence."""
         self._task_logs().hold(task_id)
         try:
@@ -217,7 +218,7 @@ class Runtime:
 
     async def start(self, container_id: str) -> int:
         """Starts the process and returns its PID. Raises CannotStart if its program is missing."""
-        async with self._starting.taken(""):  # a separate queue, so that starts do not wait behind creations
+        async with self._start_slots.taken(""):  # a separate queue, so that starts do not wait behind creations
             process_id = await self._containers.start(container_id)
         self._started_ms[container_id] = clock.unix_ms()
         if len(self._started_ms) > START_TIMES_MAX:
@@ -240,12 +241,12 @@ class Runtime:
         return self._containers.layers
 
     async def written(self, layer: str, up_unix_ms: int) -> Written:
-        """Returns what a writable layer holds; see runtime/written.py. Raises NotFound."""
+        """Classifies the files in a writable layer; see runtime/written.py. Raises NotFound."""
         if (folder := await self.layers.folder(layer)) is None:
             return objects_pb2.TaskStatus.WRITTEN_SCRATCH
-        return await trio.to_thread.run_sync(classify, self._entries_of(folder), up_unix_ms, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(classify, self._layer_entries(folder), up_unix_ms, abandon_on_cancel=True)
 
-    def _entries_of(self, layer: Path) -> Iterator[LayerEntry]:
+    def _layer_entries(self, layer: Path) -> Iterator[LayerEntry]:
         return entries_of(layer)
 
     async def stop(self, container_id: str, signal: str | int, grace_ms: int) -> ContainerExit:
@@ -267,7 +268,7 @@ class Runtime:
 
     async def wait(self, container_id: str) -> ContainerExit:
         """Waits for the container to exit. Raises NotFound if it has no task."""
-        async for event in self._fan.subscribe():
+        async for event in self._broadcaster.subscribe():
             if event.kind is EventKind.RESYNC:
                 try:
                     process = await self._containers.get_process(container_id)
@@ -276,9 +277,9 @@ class Runtime:
                 if process is None:
                     raise NotFound(f"container {container_id} has no task")
                 if process.status == api.Process.Status.STOPPED:
-                    return self._exit(container_id, process.exit_status, process.exited_at.ToMilliseconds())
+                    return self._record_exit(container_id, process.exit_status, process.exited_at.ToMilliseconds())
             elif event.kind is EventKind.EXIT and event.container_id == container_id:
-                return self._exit(container_id, event.exit_code, event.unix_ms)
+                return self._record_exit(container_id, event.exit_code, event.unix_ms)
         raise AssertionError("subscriptions do not end")
 
     async def wait_logged(self, container_id: str) -> None:
@@ -290,7 +291,7 @@ class Runtime:
 
         Is idempotent, and handles partly created containers.
         """
-        async with self._deleting:
+        async with self._delete_limiter:
             await self._containers.delete(container_id)
             if self.cgroups.protects_memory():
                 await trio.to_thread.run_sync(self.cgroups.protect_reserved_memory)
@@ -300,15 +301,15 @@ class Runtime:
 
     async def list(self) -> Sequence[ObservedContainer]:
         """Lists all containers, and starts logging those whose output is not being read yet."""
-        found = []
+        containers = []
         for container in await self._containers.list():
             if container.state in ("running", "created", "paused") and container.pid:
-                self._attach(container)
-            elif container.state == "stopped" and container.id not in self._making:
+                self._attach_log(container)
+            elif container.state == "stopped" and container.id not in self._being_created:
                 self._recover_log(container)
-            found.append(self._completed(container))
-        self._task_logs().settle({container.id for container in found})
-        return found
+            containers.append(self._with_local_state(container))
+        self._task_logs().settle({container.id for container in containers})
+        return containers
 
     async def exec(
         self,
@@ -339,7 +340,7 @@ class Runtime:
     def attach(self, container_id: str, *, visiting: bool = False) -> AttachSession:
         """Attaches to the main process, even before it starts. The session must be closed. Raises NotFound."""
         session = AttachSession(self._connection, self._containers, self._task_logs(), container_id, visiting=visiting)
-        assert self._nursery is not None  # or there were no logs
+        assert self._nursery is not None  # otherwise `_task_logs` has raised
         session.start(self._nursery, self.wait)
         return session
 
@@ -374,7 +375,7 @@ class Runtime:
         return await self._task_logs().ids()
 
     def is_sending_log(self, container_id: str) -> bool:
-        """Returns whether the log may have lines that its receiver has not taken yet."""
+        """Returns whether the log may have lines that its receiver has not accepted yet."""
         return self._task_logs().is_sending(container_id)
 
     async def remove_logs(self, container_id: str) -> None:
@@ -392,7 +393,7 @@ class Runtime:
             stage.apply(oci, request.network_namespace)
         await self._containers.create(request, labels, oci, runtime)
         try:
-            mounts = await self._prepare(request)
+            mounts = await self._prepare_root(request)
             if stage is not None:
                 mounts = await trio.to_thread.run_sync(stage.root, mounts)
             logs.attach(request.id, running=False, tty=tty, policy=log_policy.policy_of(request.spec, self._settings))
@@ -402,15 +403,15 @@ class Runtime:
             process_id = await self._containers.create_task(
                 request.id, mounts, stdin, str(stdout), str(stderr) if stderr else "", tty, runtime
             )
-            mounted.verify(process_id, request.mounts)
+            mount_checks.verify(process_id, request.mounts)
             if request.resources.memory_reserved_bytes:
                 await trio.to_thread.run_sync(self.cgroups.protect_reserved_memory)
         except BaseException:
             with trio.move_on_after(KILL_WAIT_MS_MAX / 1000, shield=True):
-                await self._undo(request.id)
+                await self._undo_create(request.id)
             raise
 
-    async def _prepare(self, request: ContainerRequest) -> Sequence[api.Mount]:
+    async def _prepare_root(self, request: ContainerRequest) -> Sequence[api.Mount]:
         """Prepares the root file system. The image is usually unpacked already, so it tries that first."""
         key = request.layer or request.id
         try:
@@ -418,7 +419,7 @@ class Runtime:
         except NotFound:
             return await self.layers.prepare(key, await self.images.unpack(request.image_digest))
 
-    async def _undo(self, container_id: str) -> None:
+    async def _undo_create(self, container_id: str) -> None:
         with suppress(RuntimeFailure):  # usually there is no process yet
             # Without the kill, the shim waits 2 s for the output of a process that never started.
             await self._containers.kill(container_id, 9)
@@ -433,7 +434,7 @@ class Runtime:
             raise Unavailable("the container runtime is not running")
         return await ExecSession(self._connection, self._containers, self._settings, request).start(self._nursery)
 
-    def _attach(self, container: ObservedContainer) -> None:
+    def _attach_log(self, container: ObservedContainer) -> None:
         policy = log_policy.from_labels(container.labels, self._settings)
         try:
             self._task_logs().attach(container.id, running=True, policy=policy)
@@ -460,25 +461,26 @@ class Runtime:
             self._out_of_memory.add(event.container_id)
         elif event.kind is EventKind.EXIT:
             self._task_logs().expect_end(event.container_id)
-        self._fan.push(event)
+        self._broadcaster.push(event)
 
     def _on_connected(self) -> None:
         self._host = dataclasses.replace(self._host, ulimits_max=features.ulimits_max(self._settings.socket))
-        self._fan.push(ContainerEvent(EventKind.RESYNC))
+        self._broadcaster.push(ContainerEvent(EventKind.RESYNC))
 
-    def _exit(self, container_id: str, exit_code: int, unix_ms: int) -> ContainerExit:
+    def _record_exit(self, container_id: str, exit_code: int, unix_ms: int) -> ContainerExit:
         self._task_logs().expect_end(container_id)
         out_of_memory = container_id in self._out_of_memory or self.cgroups.killed_for_memory(container_id)
         return ContainerExit(exit_code, unix_ms, out_of_memory)
 
-    def _completed(self, seen: ObservedContainer) -> ObservedContainer:
-        state = seen.state
-        if state == "stopped" and seen.exit_code == EXIT_CODE_UNKNOWN and seen.id in self._making:
+    def _with_local_state(self, container: ObservedContainer) -> ObservedContainer:
+        """Adds what only this daemon knows: unfinished creations, OOM events and start times."""
+        state = container.state
+        if state == "stopped" and container.exit_code == EXIT_CODE_UNKNOWN and container.id in self._being_created:
             state = "created"
         return dataclasses.replace(
-            seen,
+            container,
             state=state,
-            exit_code=0 if state == "created" else seen.exit_code,
-            out_of_memory=seen.out_of_memory or seen.id in self._out_of_memory,
-            started_unix_ms=self._started_ms.get(seen.id, seen.started_unix_ms),
+            exit_code=0 if state == "created" else container.exit_code,
+            out_of_memory=container.out_of_memory or container.id in self._out_of_memory,
+            started_unix_ms=self._started_ms.get(container.id, container.started_unix_ms),
         )

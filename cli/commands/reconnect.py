@@ -10,7 +10,7 @@ from cli.printing import output
 from cli.transport.addresses import records_of
 from cli.transport.call_errors import is_unimplemented
 from proto.control_pb2 import ReconnectRequest
-from proto.rules.addresses import address_in, split_place
+from proto.rules.addresses import address_in, split_host_port
 
 _OPERATION = "reconnect"
 
@@ -41,9 +41,9 @@ def run(options: argparse.Namespace) -> int:
 def _resolve(given: str) -> list[str]:
     """Returns the addresses of a host name, with a port only if one was given."""
     try:
-        host, port = split_place(given, 0)
+        host, port = split_host_port(given, 0)
         if address_in(host) is not None:
             return [given]
-        return [address if port else split_place(address, 0)[0] for address in records_of(given)]
+        return [address if port else split_host_port(address, 0)[0] for address in records_of(given)]
     except (OSError, ValueError) as error:
         raise CommandFailed(_OPERATION, f"{given}: {getattr(error, 'strerror', error)}") from None

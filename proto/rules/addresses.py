@@ -85,7 +85,7 @@ def host_port_text(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def split_place(text: str, default_port: int) -> tuple[str, int]:
+def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     """Splits an address into its host and port. Raises ValueError.
 
     Accepts "host", "host:port", "10.0.0.1:7445", "fd00::1" and "[fd00::1]:7445".

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from proto.rules.addresses import split_place
+from proto.rules.addresses import split_host_port
 
 LAN = "lan"
 PROGRAM_PREFIX = "exec:"
@@ -33,7 +33,7 @@ def entries_error(entries: Sequence[str]) -> str | None:
             if entry.startswith(PROGRAM_PREFIX):
                 command_of(entry)
             else:
-                split_place(entry, 0)
+                split_host_port(entry, 0)
         except ValueError as error:
             return str(error)
     return None

@@ -53,7 +53,7 @@ class Subscription:
         return self._queue.pop(0)
 
 
-class EventFan:
+class EventBroadcaster:
     """Broadcasts events. Subscriptions are held weakly, so dropping one unsubscribes it."""
 
     def __init__(self) -> None:

@@ -26,7 +26,7 @@ OWNER = "process"  # file with the container id and, once started, the PID and s
 
 
 @dataclass(frozen=True)
-class Left:
+class Leftover:
     """Holds a leftover session's folder and the descriptors of its FIFOs."""
 
     folder: Path
@@ -38,16 +38,16 @@ def note_owner(folder: Path, container_id: str, process: tuple[int, int] | None 
     (folder / OWNER).write_text(" ".join([container_id, *map(str, process or ())]))
 
 
-def left_behind(exec_folder: Path) -> list[Left]:
+def find_leftovers(exec_folder: Path) -> list[Leftover]:
     """Returns the leftover sessions and reopens their FIFOs.
 
     A shim that is starting a process answers no request until the other ends of the FIFOs are open.
     """
     folders = list(exec_folder.iterdir()) if exec_folder.is_dir() else []
-    return [Left(folder, _held(folder)) for folder in folders]
+    return [Leftover(folder, _held(folder)) for folder in folders]
 
 
-async def end_left(connection: Connection, left: Sequence[Left]) -> None:
+async def end_leftovers(connection: Connection, left: Sequence[Leftover]) -> None:
     """Kills what still runs of such sessions, and removes them. Waits for containerd."""
     for session in left:
         try:

@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from lab.trees import for_python
+from lab.trees import filter_lock_file
 from tests.packaging.requirements import macos, required_on
 
 ROOT = Path(__file__).parents[2]
@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 def locked(name: str, minor: int = 11) -> dict[str, list[str]]:
     """Returns the versions of each package for Python 3.`minor`, and asserts that each has hashes."""
     found: dict[str, list[str]] = {}
-    text = re.sub(r"^#.*\n", "", for_python((ROOT / "packaging" / name).read_text(), minor), flags=re.MULTILINE)
+    text = re.sub(r"^#.*\n", "", filter_lock_file((ROOT / "packaging" / name).read_text(), minor), flags=re.MULTILINE)
     for entry in text.replace("\\\n", " ").splitlines():
         package, version = re.match(r"([a-zA-Z0-9._-]+)==([^ ;]+)", entry).groups()  # type: ignore[union-attr]
         assert re.search(r"--hash=sha256:[0-9a-f]{64}", entry), entry

@@ -322,5 +322,8 @@ def test_an_unknown_neighbour_is_refused_before_anything_is_made(capsys: pytest.
 def test_python_packages_of_a_host_are_those_of_its_own_python() -> None:
     numpy = "numpy=={} ; python_full_version {} '3.12' \\\n    --hash=a\n"
     lock = f"# Read me\n{numpy.format(1, '<')}{numpy.format(2, '>=')}h11==1 \\\n    --hash=c\n"
-    assert [line for line in trees.for_python(lock, 13).splitlines() if "==" in line] == ["numpy==2 \\", "h11==1 \\"]
-    assert "numpy==1 \\" in trees.for_python(lock, 11)
+    assert [line for line in trees.filter_lock_file(lock, 13).splitlines() if "==" in line] == [
+        "numpy==2 \\",
+        "h11==1 \\",
+    ]
+    assert "numpy==1 \\" in trees.filter_lock_file(lock, 11)

@@ -150,7 +150,7 @@ class ContainerHost:
         progress("setting up its network and mounts")
         request = with_volumes(await self._request(task, shipped, opened), opened)
         if task.spec.container.init_tasks:
-            with self._runtime.log_held(task.meta.id):
+            with self._runtime.hold_log(task.meta.id):
                 with trio.move_on_after(ADMISSION_S_USUAL):  # they may need others, as a migration does
                     await self._admitted(task)
                 await self._init_tasks.run(task, request, progress)

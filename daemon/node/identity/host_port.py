@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from daemon.node.errors import Refused
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
-from proto.rules.addresses import host_port_text, split_place
+from proto.rules.addresses import host_port_text, split_host_port
 from proto.rules.client_addresses import client_addresses
 from raft.store import Store
 
 
 def parse_host_port(text: str, default_port: int) -> tuple[str, int]:
-    """Parses host:port like `split_place`, but raises Refused."""
+    """Parses host:port like `split_host_port`, but raises Refused."""
     try:
-        return split_place(text, default_port)
+        return split_host_port(text, default_port)
     except ValueError as error:
         raise Refused(str(error)) from None
 

@@ -11,7 +11,7 @@ from daemon.node.config.checks import address_error
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
 from daemon.node.host.discovery import Discovery
-from proto.rules.addresses import host_port_text, split_place
+from proto.rules.addresses import host_port_text, split_host_port
 from proto.rules.join_addresses import LAN, PROGRAM_PREFIX, command_of
 
 ENDPOINTS_MAX = 64  # of one entry in one round; a longer list gives another sample each time
@@ -72,7 +72,7 @@ class Finder:
             else:
                 named = await self._run_program(entry) if entry.startswith(PROGRAM_PREFIX) else [entry]
                 for text in _sample(named):
-                    found.update(await self._resolved(*split_place(text, self._config.join.port)))
+                    found.update(await self._resolved(*split_host_port(text, self._config.join.port)))
         if limit.cancelled_caught:
             self._note(f"{_shown(entry)} gave no answer within {LOOK_UP_S_MAX:g} s")
         return _sample([host_port_text(*place) for place in sorted(found)])
@@ -121,7 +121,7 @@ def _sample(texts: Sequence[str]) -> list[str]:
 
 def _is_endpoint(text: str) -> bool:
     try:
-        split_place(text, 0)
+        split_host_port(text, 0)
     except ValueError:
         return False
     return True

@@ -49,7 +49,7 @@ from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, fingerprints
 from proto.process import background_loops, clock, damaged
-from proto.rules.addresses import split_place
+from proto.rules.addresses import split_host_port
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
 from raft.features import level
@@ -240,7 +240,7 @@ class LocalApi:
         await self._require_settled("reconnect")
         parts = self._require_member("reconnect")
         try:
-            given = {split_place(text, self._config.api.port): text for text in request.addresses}
+            given = {split_host_port(text, self._config.api.port): text for text in request.addresses}
         except ValueError as wrong:
             raise Refused(str(wrong)) from None
         answered = await parts.address_search.try_addresses(list(given))

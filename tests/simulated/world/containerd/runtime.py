@@ -23,7 +23,7 @@ from runtime.cdi.folders import CdiFolders
 from runtime.cgroups import NEEDED_CONTROLLERS, CgroupHost, Groups, Read
 from runtime.containerd import connection
 from runtime.containerd.containers import Containers
-from runtime.containerd.events import EventFan
+from runtime.containerd.events import EventBroadcaster
 from runtime.errors import NotFound, RuntimeFailure, Unavailable
 from runtime.exec.exec import ProcessRequest
 from runtime.images.accounts import Accounts
@@ -345,11 +345,11 @@ class SimulatedRuntime(Runtime):
         self.cdi = CdiFolders([each for each in settings.cdi_folders if each.is_relative_to(containerd.host.folder)])
         self.images = SimulatedImageStore(self._connection, settings, containerd)
         self.spaces = ImageSpaces(self._connection, self.images, settings.snapshotter)
-        self._fan = EventFan()
+        self._broadcaster = EventBroadcaster()
         self._nursery = self.logs = None
-        self._starting = FairSlots(settings.parallel_starts_max)
-        self._deleting = trio.CapacityLimiter(settings.parallel_starts_max)
-        self._making, self._out_of_memory, self._started_ms = set(), set(), OrderedDict()
+        self._start_slots = FairSlots(settings.parallel_starts_max)
+        self._delete_limiter = trio.CapacityLimiter(settings.parallel_starts_max)
+        self._being_created, self._out_of_memory, self._started_ms = set(), set(), OrderedDict()
         self._accounts = Accounts(self.images)
         self._host = oci_spec.HostFacts(
             host_architecture(), self.cgroups.host, settings.cgroup_parent, seccomp=False, init_path=settings.init_path
@@ -376,17 +376,17 @@ class SimulatedRuntime(Runtime):
         user = await self.user_of(request.image_digest, spec)
         if request.joined is not None:
             await self.init_pid(request.joined.container_id)
-        async with self._starting.taken(request.tenant):
+        async with self._start_slots.taken(request.tenant):
             oci = oci_spec.build(request, image, user, self._host)
-            self._making.add(request.id)
+            self._being_created.add(request.id)
             self._containerd.requests[request.id] = request
             try:
                 # Without its mounts, which would be verified in /proc.
                 await self._create(dataclasses.replace(request, mounts=()), {"process": oci["process"]}, None)
             finally:
-                self._making.discard(request.id)
+                self._being_created.discard(request.id)
 
-    def _entries_of(self, layer: Path) -> Iterator[LayerEntry]:
+    def _layer_entries(self, layer: Path) -> Iterator[LayerEntry]:
         snapshot = self._containerd.images.snapshot(layer.name)
         for path, unix_ms in snapshot.written_unix_ms.items():
             if path in snapshot.files:
@@ -403,4 +403,4 @@ class SimulatedRuntime(Runtime):
         return await self._connection.call("tasks.v1.Tasks/Exec", start)
 
     def _on_connected(self) -> None:
-        self._fan.push(ContainerEvent(EventKind.RESYNC))
+        self._broadcaster.push(ContainerEvent(EventKind.RESYNC))
