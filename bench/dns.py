@@ -35,7 +35,7 @@ LOST_SHARE_MAX = 0.01
 
 
 @dataclass
-class Found:
+class Results:
     """Holds one side's results, with a value for each round."""
 
     rate: list[float] = field(default_factory=list)
@@ -55,7 +55,7 @@ class Load:
 
 def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
     """Alternates the sides, so that other load on the machine affects all of them."""
-    found = {side: Found() for side in ("fairway", *PEERS)}
+    found = {side: Results() for side in ("fairway", *PEERS)}
     with tempfile.TemporaryDirectory(prefix="fairway-dns-") as folder, closing(Wire()) as wire:
         questions = Path(folder) / "questions"
         questions.write_text("".join(f"{name} {kind}\n" for name, kind in names.questions()))
@@ -68,7 +68,7 @@ def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
     return _report(found)
 
 
-def _one_round(found: Found, server: Server, wire: Wire, questions: Path, seconds: int) -> None:
+def _one_round(found: Results, server: Server, wire: Wire, questions: Path, seconds: int) -> None:
     _ask(wire, questions, [sized("-n1", "-l1"), f"-Q{2 * RATE // len(CLIENTS)}"])  # fills the server's caches
     before = server.cpu_seconds()
     server.lateness_ms()
@@ -118,7 +118,7 @@ def _number(text: str, label: str) -> float:
     return float(line.partition(label)[2].split()[0])
 
 
-def _report(found: dict[str, Found]) -> Report:
+def _report(found: dict[str, Results]) -> Report:
     report = Report("dns", "Local names: queries a second and latency")
     ours = found["fairway"]
     for peer in PEERS:

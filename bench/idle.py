@@ -31,7 +31,7 @@ APP = "idle"
 OWN_DAEMON = {"fairway": "fairwayd", "swarm": "dockerd"}
 
 
-class Measured(Protocol):
+class MeasuredSide(Protocol):
     """Declares what this benchmark needs from each side."""
 
     def create(self, name: str, count: int, command: list[str]) -> None: ...
@@ -49,7 +49,7 @@ def measure(sides: Sequence[str]) -> Report:
         with contextlib.ExitStack() as stack:
             entered = make(base_root())
             stack.enter_context(entered)
-            side: Measured = entered
+            side: MeasuredSide = entered
             costs |= _watch(name, "idle", side)
             side.create(APP, TASK_COUNT, COMMAND)
             wait_running(side)
@@ -76,7 +76,7 @@ def _of_cluster() -> list[Row]:
     ]
 
 
-def wait_running(side: Measured) -> None:
+def wait_running(side: MeasuredSide) -> None:
     deadline = time.monotonic() + RUNNING_SECONDS_MAX
     while side.running_count(APP) < TASK_COUNT:
         if time.monotonic() > deadline:
@@ -84,7 +84,7 @@ def wait_running(side: Measured) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def _watch(name: str, moment: str, side: Measured) -> dict[tuple[str, str, str], tuple[float, float]]:
+def _watch(name: str, moment: str, side: MeasuredSide) -> dict[tuple[str, str, str], tuple[float, float]]:
     time.sleep(SETTLE_SECONDS)
     pids = side.daemon_pids()
     kinds = [OWN_DAEMON[name], "containerd"]

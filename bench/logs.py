@@ -59,7 +59,7 @@ signal.pause()
 
 
 @dataclass
-class Found:
+class LineCounts:
     """Counts the lines that were read from the tasks' logs."""
 
     expected: int
@@ -113,7 +113,7 @@ def measure(_sides: Sequence[str]) -> Report:
     )
 
 
-def run(lab: Lab, tasks: int, rate: int, seconds: int, kills: int) -> tuple[Found, Cost]:
+def run(lab: Lab, tasks: int, rate: int, seconds: int, kills: int) -> tuple[LineCounts, Cost]:
     """Runs the writers, kills the daemons and reads the logs, on a running lab. Removes the app at the end."""
     socket = str(lab.socket(lab.hosts()[0]))
     app = f"logs-{secrets.token_hex(3)}"
@@ -204,9 +204,9 @@ def _rss_mb(pid: int) -> float:
     return kilobytes[0] * 1024 / 1e6
 
 
-def _read(socket: str, app: str, tasks: int, lines_per_task: int) -> Found:
+def _read(socket: str, app: str, tasks: int, lines_per_task: int) -> LineCounts:
     """Waits for every task's last line, and then checks the output of `fairway logs`."""
-    found = Found(tasks * lines_per_task)
+    found = LineCounts(tasks * lines_per_task)
     last = f"line {lines_per_task - 1:08d} "
 
     def ended() -> bool:

@@ -45,7 +45,7 @@ services:
 
 
 @dataclass
-class Measured:
+class PathResults:
     """Holds the results for one path."""
 
     one_gbit: list[float] = field(default_factory=list)
@@ -68,7 +68,7 @@ class End:
 
 def measure(_sides: Sequence[str]) -> Report:
     """Alternates the bare path with each of the others."""
-    found = {name: Measured() for name in ("bare", "plain", "encrypted")}
+    found = {name: PathResults() for name in ("bare", "plain", "encrypted")}
     with FairwaySide(base_root(), host_count=2) as side:
         lab = side.lab
         side.deploy("overlay", _APP)
@@ -134,7 +134,7 @@ def _answers(lab: Lab, asking: End, serving: End) -> bool:
     return True
 
 
-def _measure(lab: Lab, asking: End, serving: End, found: Measured) -> None:
+def _measure(lab: Lab, asking: End, serving: End, found: PathResults) -> None:
     found.one_gbit.append(_throughput(lab, asking, serving, 1, STREAM_SECONDS))
     found.many_gbit.append(_throughput(lab, asking, serving, STREAMS_MANY, STREAM_SECONDS))
     taken = _round_trips(lab, asking, serving, ROUND_TRIP_SECONDS)
@@ -157,7 +157,7 @@ def _round_trips(lab: Lab, asking: End, serving: End, seconds: float) -> Any:
     return json.loads(lab.run_in(asking.host, asking.command(argv)).stdout)
 
 
-def _report(found: dict[str, Measured], by: str) -> Report:
+def _report(found: dict[str, PathResults], by: str) -> Report:
     report = Report("overlay", "From a task on one host to a task on another, beside the bare path between the hosts")
     bare = found["bare"]
     for name in ("plain", "encrypted"):

@@ -14,7 +14,7 @@ from cli.catalogue import overview
 from cli.catalogue.command import COMPOSE, Command, OneName, Option
 from cli.catalogue.form_options import options_of
 from cli.failure import EXIT_OK, EXIT_USAGE
-from cli.suggestions import meant
+from cli.suggestions import close_matches
 
 _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
 # Compose options that may come before the command, with the same meaning as after it.
@@ -40,7 +40,7 @@ class _Parser(argparse.ArgumentParser):
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.choices is not None and value not in action.choices:
             if action.metavar == "COMMAND":
-                near = meant(value, action.choices)
+                near = close_matches(value, action.choices)
                 hint = f"; did you mean {' or '.join(near)}?" if near else ""
                 self.error(f"there is no command {value!r}{hint}")
             if action.dest == "output":

@@ -13,7 +13,7 @@ from typing import NoReturn
 
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, CommandFailed
 from cli.printing import hints
-from cli.printing.plain_text import harmless, harmless_streams
+from cli.printing.plain_text import escape_controls, escaped_streams
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -24,9 +24,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if sys.platform == "win32":
         from cli import windows_console
 
-        with windows_console.prepared(), harmless_streams():
+        with windows_console.prepared(), escaped_streams():
             return _main(given)
-    with harmless_streams():
+    with escaped_streams():
         return _main(given)
 
 
@@ -50,7 +50,7 @@ def _main(given: list[str]) -> int:
         sys.stdout.flush()
     except CommandFailed as failure:
         _flush()
-        print(f"fairway: {harmless(hints.with_tenant(str(failure)))}", file=sys.stderr)
+        print(f"fairway: {escape_controls(hints.with_tenant(str(failure)))}", file=sys.stderr)
         if failure.exit_code == EXIT_FAILED:
             _say_names(given)
         return failure.exit_code

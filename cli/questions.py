@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from cli.failure import CommandFailed
 from cli.printing import humanize
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from proto.objects_pb2 import Volume
 
 
@@ -29,7 +29,7 @@ def confirm_deleting(operation: str, volumes: Sequence[Volume], to_trash: bool =
     """Raises CommandFailed unless the person agrees, or there are no volumes."""
     if not volumes:
         return
-    names = sorted(harmless("/".join(filter(None, (volume.app, volume.meta.name)))) for volume in volumes)
+    names = sorted(escape_controls("/".join(filter(None, (volume.app, volume.meta.name)))) for volume in volumes)
     heading = f"This deletes {humanize.plural(len(names), 'volume')} with all data:"
     if to_trash:
         heading = f"This moves {humanize.plural(len(names), 'volume')} with all data to the trash:"

@@ -8,19 +8,19 @@ from collections.abc import Iterable
 DANGEROUS = frozenset({"abort", "down", "init", "join", "kill", "prune", "recover", "restore", "revoke", "rm", "set"})
 
 
-def meant(typed: str, known: Iterable[str]) -> list[str]:
+def close_matches(typed: str, known: Iterable[str]) -> list[str]:
     """Returns the known words that differ by one letter or by a swap of two adjacent letters.
 
     A looser match would be unsafe: "uncordon" would suggest its opposite, "cordon".
     """
-    return [word for word in known if word not in DANGEROUS and _one_slip(typed, word)]
+    return [word for word in known if word not in DANGEROUS and _differs_by_one_edit(typed, word)]
 
 
-def _one_slip(typed: str, word: str) -> bool:
+def _differs_by_one_edit(typed: str, word: str) -> bool:
     if len(typed) > len(word):
         return any(typed[:index] + typed[index + 1 :] == word for index in range(len(typed)))
     if len(typed) < len(word):
-        return _one_slip(word, typed)
+        return _differs_by_one_edit(word, typed)
     differences = [index for index, (one, other) in enumerate(zip(typed, word, strict=True)) if one != other]
     if len(differences) == 2:
         first, second = differences

@@ -425,7 +425,7 @@ class Lab(LabNetwork):
         with self._changing() as record:
             record.cluster_formed = True
 
-    def _place(self, host: str) -> formation.Place:
+    def _place(self, host: str) -> formation.JoiningHost:
         site = self.site_of(host)
         where = (site.name, site.kind, self.public_address(host)) if site else ()
-        return formation.Place(host, self.socket(host), self.address(host), *where)
+        return formation.JoiningHost(host, self.socket(host), self.address(host), *where)

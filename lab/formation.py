@@ -33,7 +33,7 @@ class FormedCluster:
 
 
 @dataclass(frozen=True)
-class Place:
+class JoiningHost:
     """Describes a host that is to join the cluster."""
 
     host: str
@@ -50,7 +50,7 @@ class Place:
 
 
 def form(
-    cluster: str, places: Sequence[Place], check: Callable[[], None], progress: Callable[[str], None]
+    cluster: str, places: Sequence[JoiningHost], check: Callable[[], None], progress: Callable[[str], None]
 ) -> FormedCluster:
     """Initialises the cluster on one host, joins the others and waits until all are ready.
 

@@ -42,7 +42,7 @@ from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
 from net.tasks.inside import InsideTasks
-from net.tasks.interfaces import Surroundings, TaskInterfaces
+from net.tasks.interfaces import SharedSettings, TaskInterfaces
 from net.tasks.listeners import Listener, socket_counts
 from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
@@ -559,9 +559,9 @@ class Network:
     def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
         return ipv6_support.lacking(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
 
-    def _surroundings(self) -> Surroundings:
+    def _surroundings(self) -> SharedSettings:
         overlay = self._open_kernel().overlay
-        return Surroundings(overlay.mtu_bytes, self._tunnel_address, overlay.ipv6_prefix)
+        return SharedSettings(overlay.mtu_bytes, self._tunnel_address, overlay.ipv6_prefix)
 
     def _open_kernel(self) -> Kernel:
         if self._kernel is None:

@@ -16,7 +16,7 @@ from net.addresses import tunnel_interface, wireguard_interfaces
 from net.netlink.notifications import Notifications
 from net.netlink.pyroute2 import LinkEvents, rtnl
 from net.netlink.socket import NETLINK_ROUTE, own_port_ids
-from net.outside_changes_plan import Ours, concerns, may_concern
+from net.outside_changes_plan import OwnDevices, concerns, may_concern
 
 SETTLE_SECONDS = 0.1  # changes usually come in bursts
 _GROUPS = (
@@ -36,7 +36,7 @@ _GROUPS = (
 class _Events(LinkEvents):
     """Decodes only what may be ours."""
 
-    def __init__(self, ours: Ours) -> None:
+    def __init__(self, ours: OwnDevices) -> None:
         super().__init__()
         self._ours = ours
 
@@ -67,7 +67,7 @@ class OutsideChanges:
     def _read(self) -> bool:
         """Drains the socket and returns whether any message is relevant. Stops decoding at the first that is."""
         wireguard = tuple(number for name in wireguard_interfaces(self._prefix) if (number := _number(name)))
-        ours = Ours(self._prefix, _number(tunnel_interface(self._prefix)), own_port_ids, wireguard)
+        ours = OwnDevices(self._prefix, _number(tunnel_interface(self._prefix)), own_port_ids, wireguard)
         events = _Events(ours)
         changed = False
         for data in self._told.read():

@@ -33,7 +33,7 @@ _CHAIN_HOOK = 4
 
 
 @dataclass(frozen=True)
-class Ours:
+class OwnDevices:
     """Identifies our devices and sockets. `tunnel_number` is 0 while there is no tunnel."""
 
     prefix: str
@@ -50,7 +50,7 @@ class Ours:
         return number == self.tunnel_number or number in self.wireguard_numbers
 
 
-def may_concern(kind: int, data: bytes, offset: int, ours: Ours) -> bool:
+def may_concern(kind: int, data: bytes, offset: int, ours: OwnDevices) -> bool:
     """Filters the message at `offset` cheaply, since other programs can have many routes and neighbours."""
     if len(data) < offset + 24:
         return False
@@ -76,7 +76,7 @@ def may_concern(kind: int, data: bytes, offset: int, ours: Ours) -> bool:
     return ours.has(device) or (kind in _ADDRESSES and data[offset + 19] == SCOPE_GLOBAL)
 
 
-def concerns(message: Any, ours: Ours) -> bool:
+def concerns(message: Any, ours: OwnDevices) -> bool:
     """Returns whether a decoded message that passed `may_concern` affects our objects."""
     kind = message["header"]["type"]
     if kind in _RULES:

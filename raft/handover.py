@@ -34,7 +34,7 @@ class Ticket:
 
 
 @dataclass
-class _Parcel:
+class _PendingChanges:
     listing: tuple[int, list[Table[Any]]] | None = None  # (revision, all tables), applied before the batches
     batches: list[ChangeBatch] = field(default_factory=list)
     change_count: int = 0
@@ -50,7 +50,7 @@ class Handover:
         self._told = told
         self._token = trio.lowlevel.current_trio_token()
         self._lock = threading.Lock()
-        self._parcel: _Parcel | None = None
+        self._parcel: _PendingChanges | None = None
 
     def ship(
         self, source: Store, batches: Sequence[ChangeBatch], answers: Sequence[Answer], whole: bool = False
@@ -58,7 +58,7 @@ class Handover:
         """Queues a turn's changes and answers. With `whole`, queues all of `source` instead of the changes."""
         with self._lock:
             first = self._parcel is None
-            parcel = self._parcel = self._parcel or _Parcel()
+            parcel = self._parcel = self._parcel or _PendingChanges()
             added = sum(len(batch.changes) for batch in batches)
             if whole or parcel.change_count + added > self._changes_max:
                 parcel.listing = (source.revision, source.tables())

@@ -18,7 +18,7 @@ from proto.process import clock
 STAY_SECONDS_MAX = 0.02  # until trio's other tasks run again
 
 
-class Bell:
+class Waker:
     """Lets one thread wake another through an eventfd."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ import trio
 
 from raft.database import open_database
 from raft.link import Line, TlsSource, secured
-from raft.readiness import Bell, Readiness
+from raft.readiness import Readiness, Waker
 from raft.reserve import Reserve
 from raft.settings import RaftSettings
 
@@ -29,8 +29,8 @@ class System:
         """Returns a function that reserves space for a full disk. Call it with the time, between turns."""
         return Reserve(database, path).maintain
 
-    def bell(self) -> Bell:
-        return Bell()
+    def bell(self) -> Waker:
+        return Waker()
 
     def readiness(self) -> Readiness:
         return Readiness()

@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 NOT_REACHED = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ValueError)
 
 
-class _Way:
+class _OutgoingConnection:
     """Tracks the outgoing connection to one member. `line` is set while it is up."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Transport:
         self._told = {peer.node_id: peer for peer in peers}  # addresses from the daemon
         self._greeted: dict[str, Peer] = {}  # addresses from hello frames
         self._voting: dict[str, Peer] = {}  # addresses from the log
-        self._ways: dict[str, _Way] = {}
+        self._ways: dict[str, _OutgoingConnection] = {}
         self._inbound: dict[str, trio.CancelScope] = {}
         self._inbound_count = 0
         self._inbox_bytes = 0
@@ -120,7 +120,7 @@ class Transport:
             self._last = (message, framed(encode(message)))
         return self._last[1]
 
-    def _hang_up(self, member: str, way: _Way) -> None:
+    def _hang_up(self, member: str, way: _OutgoingConnection) -> None:
         way.scope.cancel()
         self._set_line(member, way, None)
 
@@ -190,14 +190,14 @@ class Transport:
     def _address(self, member: str) -> Peer | None:
         return self._told.get(member) or self._greeted.get(member) or self._voting.get(member)
 
-    def _open_way(self, member: str) -> _Way | None:
+    def _open_way(self, member: str) -> _OutgoingConnection | None:
         if self._nursery is None or member == self._settings.node_id or self._address(member) is None:
             return None
-        way = self._ways[member] = _Way()
+        way = self._ways[member] = _OutgoingConnection()
         self._nursery.start_soon(self._keep_way, member, way)
         return way
 
-    async def _keep_way(self, member: str, way: _Way) -> None:
+    async def _keep_way(self, member: str, way: _OutgoingConnection) -> None:
         """Keeps reconnecting, with bounded backoff, as long as the connection is needed."""
         backoff = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max)
         reached = True
@@ -244,11 +244,11 @@ class Transport:
             raise
         return line
 
-    def _wanted(self, member: str, way: _Way) -> bool:
+    def _wanted(self, member: str, way: _OutgoingConnection) -> bool:
         idle = clock.monotonic_s() - way.used_at
         return member in self._voting or idle < self._settings.dial_idle_ms_max / 1000
 
-    async def _use_way(self, member: str, way: _Way, line: Line) -> None:
+    async def _use_way(self, member: str, way: _OutgoingConnection, line: Line) -> None:
         hello = encode_hello(self._settings.port, self._settings.advertise_address)
         line.queue(framed(hello))
         await self._drain(line)
@@ -259,7 +259,7 @@ class Transport:
                 await self._send_rests(member, way, line)
             nursery.cancel_scope.cancel()
 
-    async def _send_rests(self, member: str, way: _Way, line: Line) -> None:
+    async def _send_rests(self, member: str, way: _OutgoingConnection, line: Line) -> None:
         """Sends what the kernel did not take at once, until the connection breaks or nobody wants it any more."""
         while self._wanted(member, way):
             way.stuck = trio.Event()
@@ -278,7 +278,7 @@ class Transport:
             await line.receive()
         scope.cancel()
 
-    def _set_line(self, member: str, way: _Way, line: Line | None) -> None:
+    def _set_line(self, member: str, way: _OutgoingConnection, line: Line | None) -> None:
         """Sets the connection. Every new one is reported, because the previous one lost its messages in flight."""
         was_up = way.up
         way.up = line is not None

@@ -56,7 +56,7 @@ class PeerSeen:
 
 
 @dataclass(frozen=True)
-class Seen:
+class MemberState:
     """Describes the member after a turn. RaftStatus is built from it."""
 
     at: float = 0.0
@@ -106,7 +106,7 @@ class Worker:
         started: Callable[[], None],
     ) -> None:
         """Takes `started`, which is called in the Raft thread once the state is loaded or has failed to load."""
-        self.seen = Seen()
+        self.seen = MemberState()
         self.requests: deque[Asked] = deque()  # the main thread appends, then calls `wake`
         self._called = False  # a wake-up for requests is pending
         self._bell = system.bell()
@@ -205,7 +205,9 @@ class Worker:
         while True:
             began = clock.monotonic_s()
             end = await self._life()
-            self.seen = Seen(at=clock.monotonic_s(), error=end.reason, disk_full=end.disk_full, damaged=end.damaged)
+            self.seen = MemberState(
+                at=clock.monotonic_s(), error=end.reason, disk_full=end.disk_full, damaged=end.damaged
+            )
             self._handover.ship(Store(), (), ())
             self._started()
             if end.final:
@@ -346,13 +348,13 @@ class Worker:
         )
 
 
-def _seen(driver: Driver, transport: Transport, now: float) -> Seen:
+def _seen(driver: Driver, transport: Transport, now: float) -> MemberState:
     consensus = driver.consensus
     journal = driver.journal
     algorithm = consensus.algorithm
     leads = consensus.leads
     others = sorted((consensus.voters | consensus.learners.keys()) - {algorithm.selfNode.id})
-    return Seen(
+    return MemberState(
         at=now,
         role=consensus.role(),
         term=algorithm.term(),

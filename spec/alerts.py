@@ -8,7 +8,7 @@ from typing import Any
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, AlertSettings
 from proto.rules.log_pattern import LogPattern
 from spec import formatting, values
-from spec.kinds import Choice, Duration, Integer, Own, Scaled, Text, TextList, one_of, read_by, text_of
+from spec.kinds import Choice, Custom, Duration, Integer, Scaled, Text, TextList, one_of, read_by, text_of
 from spec.problems import KeyPath
 from spec.table import Field, Part, Parts, Table
 
@@ -154,7 +154,7 @@ _RULE = Table(
         Scaled(_percent, lambda value: f"{value}%", CPU_PERCENT_MAX),
         'Share of the CPU limit, or else of one core, such as "80%"',
     ),
-    Field("memory", "", Own(_memory), 'Share of the memory limit, such as "90%", or a size, such as "512m"'),
+    Field("memory", "", Custom(_memory), 'Share of the memory limit, such as "90%", or a size, such as "512m"'),
     Field("log", "log_pattern", Text(rule=read_by(LogPattern), characters_max=1024), "Regular expression (RE2)"),
     Field("count", "count", Integer(1, COUNT_MAX), "Matching lines of one task; 1 by default"),
     Field("within", "within_ms", Duration(10_000, HOUR_MS), "How long a matching line counts; 5m by default"),
@@ -169,10 +169,10 @@ _RULE = Table(
 )
 
 
-def _check_rules(whole: Any, at: KeyPath) -> None:
-    resources = whole.spec.resources
-    names = {IMAGE_OUTDATED} if whole.spec.alerts.outdated_image else set()
-    for index, rule in enumerate(whole.spec.alerts.rules):
+def _check_rules(context: Any, at: KeyPath) -> None:
+    resources = context.spec.resources
+    names = {IMAGE_OUTDATED} if context.spec.alerts.outdated_image else set()
+    for index, rule in enumerate(context.spec.alerts.rules):
         place = at["rules"][index]
         if not rule.name:
             place.refuse("needs a name")
@@ -189,7 +189,7 @@ def _check_rules(whole: Any, at: KeyPath) -> None:
             place["memory"].refuse("is more than the memory limit, so it is never reached")
         if rule.cpu_percent > 100 and resources.cpu_limit_millis:
             place["cpu"].refuse("is more than the CPU limit, so it is never reached")
-    for index, name in enumerate(whole.spec.alerts.ignored):
+    for index, name in enumerate(context.spec.alerts.ignored):
         if name not in IGNORABLE:
             at["ignore"][index].refuse(f"{name!r} is not {one_of(IGNORABLE)}")
 

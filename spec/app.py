@@ -11,10 +11,10 @@ from proto import objects_pb2 as objects
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.files import settle_files
 from spec.http.service import CLUSTER_ROUTES_MAX, check_routes_together
-from spec.kinds import Choice, Flag, Own, Pairs, Text, entries, ignored, one_of, text_of, word_of
+from spec.kinds import Choice, Custom, Flag, Pairs, Text, entries, ignored, one_of, text_of, word_of
 from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import Diagnostics, KeyPath, Path, Problem
-from spec.service import Whole, check_service, read_service
+from spec.service import ServiceContext, check_service, read_service
 from spec.sharing import BRIDGE_MODES, owner_of_tasks, settle_containers
 from spec.table import EXTENSION, Field, Table, why_unknown
 from spec.template_keys import settle_templates
@@ -59,12 +59,12 @@ _OF_THE_LAN = "tasks have no addresses in their hosts' LAN; publish ports, or us
 _DRIVER_HINTS = {"macvlan": _OF_THE_LAN, "ipvlan": _OF_THE_LAN, "host": "use network_mode", "none": "use network_mode"}
 
 
-def _driver(allowed: tuple[str, ...]) -> Own:
+def _driver(allowed: tuple[str, ...]) -> Custom:
     def fill(value: Any, part: Any, at: KeyPath) -> None:
         if (name := text_of(value)) not in ("", "default", *allowed):
             at.refuse(f"{name!r} is not supported by Fairway ({_DRIVER_HINTS.get(name, 'leave it out')})")
 
-    return Own(fill, schema=word_of([*allowed]))
+    return Custom(fill, schema=word_of([*allowed]))
 
 
 def _check_volume_options(volume: Any, at: KeyPath) -> None:
@@ -105,7 +105,7 @@ _SHARED = (
     Field(
         "external",
         "",
-        Own(_external, schema=Flag.schema),
+        Custom(_external, schema=Flag.schema),
         "Use that of [another app](compose.md#networks-and-volumes-of-other-apps)",
     ),
     Field("name", "shared_name", SHARED_NAME, "Name for [other apps](compose.md#networks-and-volumes-of-other-apps)"),
@@ -117,17 +117,17 @@ NETWORK = Table(
     Field(
         "enable_ipv6",
         "",
-        Own(_ipv6, schema=Flag.schema),
+        Custom(_ipv6, schema=Flag.schema),
         "`false`: no IPv6 between members; `true`: nginx gets their IPv6 addresses too",
     ),
     Field("labels", "labels", Pairs(), "As in Docker"),
-    Field("enable_ipv4", "", Own(_ipv4, schema=Flag.schema), "Only `true`"),
-    Field("ipam", "", Own(_ipam, schema={"type": ["object", "null"]}), "No effect: Fairway assigns addresses"),
+    Field("enable_ipv4", "", Custom(_ipv4, schema=Flag.schema), "Only `true`"),
+    Field("ipam", "", Custom(_ipam, schema={"type": ["object", "null"]}), "No effect: Fairway assigns addresses"),
     Field("driver_opts", "", ignored("networks have no driver"), "No effect"),
     Field(
         "attachable",
         "",
-        Own(lambda value, network, at: None, schema=Flag.schema),
+        Custom(lambda value, network, at: None, schema=Flag.schema),
         "No effect. Every network is attachable",
     ),
     Field(
@@ -141,7 +141,10 @@ NETWORK = Table(
 VOLUME = Table(
     *_SHARED,
     Field(
-        "driver", "", Own(_volume_driver, schema=word_of(storage.DRIVERS)), "See [storage](storage.md#choose-a-driver)"
+        "driver",
+        "",
+        Custom(_volume_driver, schema=word_of(storage.DRIVERS)),
+        "See [storage](storage.md#choose-a-driver)",
     ),
     Field(
         "driver_opts",
@@ -294,7 +297,7 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
         place = top["services"][name]
         if _APP_NAME.fullmatch(name) is None:
             place.refuse(f"{name!r} cannot be the name of a service: {NAME_RULE}")
-        check_service(Whole(app, name, app.services[name]), place)
+        check_service(ServiceContext(app, name, app.services[name]), place)
         if (size := app.services[name].ByteSize()) > SERVICE_BYTES_MAX:
             place.refuse(
                 f"has {size >> 10} KiB of settings; the limit is {SERVICE_BYTES_MAX >> 10} KiB: {_TO_A_CONFIG}"

@@ -8,7 +8,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.rules.addresses import parse_network
 from spec.exports import REGION
-from spec.kinds import Choice, Flag, Integer, Own, Pairs, Schema, Text, elements, one_of, text_of
+from spec.kinds import Choice, Custom, Flag, Integer, Pairs, Schema, Text, elements, one_of, text_of
 from spec.network import PROTOCOLS
 from spec.placement import CONSTRAINT
 from spec.problems import KeyPath
@@ -198,7 +198,7 @@ def _check_ports(value: Any, at: KeyPath) -> None:
             at[index].refuse(f"{port.first}-{last} is not a range within 1 to 65535")
 
 
-def _rules_kind(word: str) -> Own:
+def _rules_kind(word: str) -> Custom:
     """Returns the kind for a list of policy rules. `word` is "from" for ingress and "to" for egress."""
     other = "to" if word == "from" else "from"
 
@@ -245,7 +245,7 @@ def _rules_kind(word: str) -> Own:
             "additionalProperties": False,
         },
     }
-    return Own(fill, check, schema=schema)
+    return Custom(fill, check, schema=schema)
 
 
 RULES = (
@@ -271,7 +271,7 @@ def check_directions(policy: Any, at: KeyPath) -> None:
         at.refuse("needs ingress or egress")
 
 
-SELECTOR = Own(_selector, schema={"type": "object"})
+SELECTOR = Custom(_selector, schema={"type": "object"})
 NAME = Text(
     r"[a-z0-9]([a-z0-9_.-]{0,61}[a-z0-9])?", what="a name; use at most 63 lower-case letters, digits, -, _ and ."
 )

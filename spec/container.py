@@ -29,17 +29,17 @@ from proto.rules.container_rules import (
 from spec import formatting, values
 from spec.kinds import (
     Choice,
+    CommandLine,
+    Custom,
     Duration,
     Flag,
     Integer,
     Kind,
-    Own,
     Pairs,
     Schema,
     Size,
     Text,
     TextList,
-    Words,
     elements,
     entries,
     pairs,
@@ -166,7 +166,7 @@ def _check_ulimits(value: Any, at: KeyPath) -> None:
             at[limit.name].refuse(problem)
 
 
-class Ulimits(Own):
+class Ulimits(Custom):
     def __init__(self) -> None:
         number: Schema = {"type": ["integer", "string"]}
         pair = {"type": "object", "properties": {"soft": number, "hard": number}, "required": ["soft", "hard"]}
@@ -248,7 +248,7 @@ def _check_devices(value: Any, at: KeyPath) -> None:
         targets.add(device.target)
 
 
-class DevicePaths(Own):
+class DevicePaths(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return set_changes(label, old, new, lambda one: f"{one.source} at {one.target}") or [
             f"{label} permissions changed"
@@ -282,8 +282,8 @@ def _user_namespace(value: Any, isolation: Any, at: KeyPath) -> None:
         at.refuse(f"{mode!r} is not private or host")
 
 
-def _check_user_namespace(whole: Any, at: KeyPath) -> None:
-    container = whole.spec.container
+def _check_user_namespace(context: Any, at: KeyPath) -> None:
+    container = context.spec.container
     if container.host_network:
         at.refuse("cannot be private with the host's network")
     if container.privileged or container.host_processes or container.host_ipc or container.host_cgroups:
@@ -370,8 +370,8 @@ RUNNING = (
         "`missing` (default), `always`, `never` or `build`. See [images](images.md#pull-policy)",
         restarts=False,
     ),
-    Field("command", "container.command", Words(), "As in Docker, but `[]` always clears the image's command"),
-    Field("entrypoint", "container.entrypoint", Words(), "As in Docker"),
+    Field("command", "container.command", CommandLine(), "As in Docker, but `[]` always clears the image's command"),
+    Field("entrypoint", "container.entrypoint", CommandLine(), "As in Docker"),
     Field(
         "environment",
         "container.environment",
@@ -394,7 +394,7 @@ RUNNING = (
         Text(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?", what="a domain name"),
         "As in Docker",
     ),
-    Field("platform", "", Own(_platform), "`linux/ARCHITECTURE`. Tasks run only on matching hosts"),
+    Field("platform", "", Custom(_platform), "`linux/ARCHITECTURE`. Tasks run only on matching hosts"),
     Field("init", "container.init", Flag(), "As in Docker"),
     Field("tty", "container.tty", Flag(), "As in Docker. The terminal starts with 80 columns and 24 rows"),
     Field("stdin_open", "container.stdin_open", Flag(), "As in Docker"),
@@ -409,7 +409,7 @@ RUNNING = (
     Field(
         "stop_grace_period",
         "container.stop_grace_ms",
-        Own(_grace, formatter=formatting.duration_text, schema=Duration.schema),
+        Custom(_grace, formatter=formatting.duration_text, schema=Duration.schema),
         "Time from the stop signal to SIGKILL",
         label="stop grace",
     ),
@@ -424,7 +424,7 @@ RIGHTS = (
     Field(
         "security_opt",
         "container.no_new_privileges",
-        Own(
+        Custom(
             _security_opt,
             formatter=yes_or_no,
             schema={"type": "array", "items": {"type": "string"}},
@@ -437,7 +437,7 @@ RIGHTS = (
     Field(
         "security_opt",
         "container.seccomp_profile",
-        Own(_security_opt, lambda value, at: _seccomp_check(value, at)),
+        Custom(_security_opt, lambda value, at: _seccomp_check(value, at)),
         label="filter of system calls",
     ),
     Field(
@@ -456,7 +456,7 @@ RIGHTS = (
     Field(
         "userns_mode",
         "container.isolation.user_namespace",
-        Own(_user_namespace, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Custom(_user_namespace, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
         "`host`, or `private` for a [user namespace](compose.md#user-namespaces): root in the container has no "
         "rights on the host",
         label="user namespace",
@@ -465,13 +465,13 @@ RIGHTS = (
     Field(
         "runtime",
         "container.isolation.runtime",
-        Own(_runtime, lambda value, at: _rule(runtime_problem, value, at), formatter=str, none=RUNC),
+        Custom(_runtime, lambda value, at: _rule(runtime_problem, value, at), formatter=str, none=RUNC),
         "`runc` (default), or another runtime from the hosts' [configuration](configuration.md), such as `crun`",
     ),
     Field(
         "cgroup",
         "container.host_cgroups",
-        Own(_cgroup, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Custom(_cgroup, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
         "`private` (the default); `host`: it sees the control groups of its host. Needs the same "
         "[permission](permissions.md) as `pid: host`",
         label="control groups of the host",
@@ -519,14 +519,14 @@ KERNEL = (
     Field(
         "cpuset",
         "container.shares.cpus",
-        Own(_cpuset, lambda value, at: _rule(cores_problem, value, at), formatter=str),
+        Custom(_cpuset, lambda value, at: _rule(cores_problem, value, at), formatter=str),
         "CPU cores, such as `0-3,6`. Add a constraint if not all hosts have them",
         label="cores",
     ),
     Field(
         "cpu_shares",
         "container.shares.cpu_shares",
-        Own(
+        Custom(
             _cpu_shares,
             lambda value, at: Integer(CPU_SHARES_MIN, CPU_SHARES_MAX).check(value, at),
             formatter=str,
@@ -536,11 +536,11 @@ KERNEL = (
         label="CPU shares",
     ),
     Field("cpu_period", "container.shares.cpu_period_us", MICROSECONDS, _AS_LIMIT, label="CPU period in us"),
-    Field("cpu_quota", "", Own(lambda value, spec, at: None, schema=MICROSECONDS.schema), _AS_LIMIT),
+    Field("cpu_quota", "", Custom(lambda value, spec, at: None, schema=MICROSECONDS.schema), _AS_LIMIT),
     Field(
         "memswap_limit",
         "container.shares.swap_bytes",
-        Own(lambda value, container, at: None, _check_swap, formatter=_format_swap, schema=Size.schema),
+        Custom(lambda value, container, at: None, _check_swap, formatter=_format_swap, schema=Size.schema),
         "As in Docker, but tasks with a memory limit do not swap by default",
         label="swap",
     ),
@@ -550,7 +550,7 @@ KERNEL = (
 DEVICES = Field(
     "devices",
     "",
-    Own(_devices, schema={"type": "array", "items": {"type": ["string", "object"]}}),
+    Custom(_devices, schema={"type": "array", "items": {"type": ["string", "object"]}}),
     "Device files, or all devices in a folder of `/dev`. Needs a [permission](permissions.md). "
     "`vendor.com/class=name` is a [CDI device](devices.md)",
 )

@@ -18,7 +18,7 @@ from proto.rules.device_rules import (
     requests_problem,
     split_name,
 )
-from spec.kinds import Integer, Own, Schema, elements, entries, set_changes, text_of
+from spec.kinds import Custom, Integer, Schema, elements, entries, set_changes, text_of
 from spec.problems import KeyPath
 from spec.table import Field
 
@@ -161,7 +161,7 @@ def _check(value: Any, at: KeyPath) -> None:
         at.refuse(problem)
 
 
-class Requests(Own):
+class Requests(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return set_changes(label, old, new, format_device_request) or [f"{label}s changed"]
 
@@ -190,13 +190,13 @@ _ASKED: Schema = {
 }
 _ABOUT = "[GPUs and other devices](devices.md)"
 DEVICES = (
-    Field("gpus", "", Own(_gpus, schema={"anyOf": [_COUNT, {"type": "array", "items": _RESERVED}]}), _ABOUT),
+    Field("gpus", "", Custom(_gpus, schema={"anyOf": [_COUNT, {"type": "array", "items": _RESERVED}]}), _ABOUT),
     Field(
         "deploy.resources.reservations.devices",
         "",
-        Own(_reservations, schema={"type": "array", "items": _RESERVED}),
+        Custom(_reservations, schema={"type": "array", "items": _RESERVED}),
         _ABOUT,
     ),
-    Field("x-fairway.devices", "", Own(_asked, schema={"type": "array", "items": _ASKED}), _ABOUT),
+    Field("x-fairway.devices", "", Custom(_asked, schema={"type": "array", "items": _ASKED}), _ABOUT),
     Field("x-fairway.devices", "resources.devices", Requests(lambda value, spec, at: None, _check), label="device"),
 )

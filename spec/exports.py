@@ -62,9 +62,9 @@ def uses_regions(spec: objects.ServiceSpec) -> bool:
     return spec.HasField("export") or names_regions(spec.policy)
 
 
-def _check_in_service(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
-    ports = exported_ports(whole.spec)
+def _check_in_service(context: Any, at: KeyPath) -> None:
+    spec = context.spec
+    ports = exported_ports(context.spec)
     if not spec.networks:
         at.refuse("needs a network; it cannot be combined with network_mode")
     elif not 0 < len(ports) <= PORTS_MAX:

@@ -9,10 +9,10 @@ from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe
 from spec.kinds import (
     Choice,
+    Custom,
     Duration,
     Flag,
     Integer,
-    Own,
     Pairs,
     Text,
     command,
@@ -67,14 +67,16 @@ _DEFAULTS = {"interval_ms": 30_000, "timeout_ms": 30_000, "retries": 3, "start_i
 
 HEALTHCHECK = Table(
     Field(
-        "test", "test", Own(_test, _check_test, schema={"type": ["string", "array"]}), "Command to run, as in Docker"
+        "test", "test", Custom(_test, _check_test, schema={"type": ["string", "array"]}), "Command to run, as in Docker"
     ),
     Field("interval", "interval_ms", Duration(1), "Time between checks"),
     Field("timeout", "timeout_ms", Duration(1), "Maximum time of a check"),
     Field("retries", "retries", Integer(1, 1000), "Consecutive failures before a task is unhealthy"),
     Field("start_period", "start_period_ms", Duration(), "Time after the start in which failures do not count"),
     Field("start_interval", "start_interval_ms", Duration(1), "Time between checks during the start period"),
-    Field("disable", "", Own(_disable, schema=Flag.schema), "Turns off the health check, including that of the image"),
+    Field(
+        "disable", "", Custom(_disable, schema=Flag.schema), "Turns off the health check, including that of the image"
+    ),
 )
 
 
@@ -128,7 +130,7 @@ def path_problem(path: str) -> str:
     return f"{path!r} is not a path; it begins with / and has no spaces, like /healthz?deep=1"
 
 
-def _command(name: str) -> Own:
+def _command(name: str) -> Custom:
     """Returns the kind of a command in the container: a list of words, or a line for the shell."""
 
     def fill(value: Any, probe: Any, at: KeyPath) -> None:
@@ -141,7 +143,7 @@ def _command(name: str) -> Own:
         if len(value) > WORDS_MAX or any(len(word) > 4096 for word in value):
             at.refuse(f"is longer than {WORDS_MAX} words of 4096 characters")
 
-    return Own(fill, check, schema={"type": ["string", "array"]})
+    return Custom(fill, check, schema={"type": ["string", "array"]})
 
 
 PORT = Integer(1, 65_535)
@@ -155,9 +157,12 @@ _PROBE = Table(
                 Field("port", "port", PORT, "Port of the task"),
                 Field("path", "path", Text(rule=path_problem), "Path of the request; `/` by default"),
                 Field(
-                    "headers", "headers", Own(_headers, _check_headers, schema=Pairs.schema), "Headers of the request"
+                    "headers",
+                    "headers",
+                    Custom(_headers, _check_headers, schema=Pairs.schema),
+                    "Headers of the request",
                 ),
-                Field("expect", "", Own(_expect), 'Expected status or range; "200-399" by default'),
+                Field("expect", "", Custom(_expect), 'Expected status or range; "200-399" by default'),
                 Field("scheme", "tls", _SCHEME, "`https` does not verify the certificate"),
             )
         ),
@@ -208,8 +213,8 @@ class _Probe(Part):
         super().check(value, at)
 
 
-def _live_passes(whole: Any, at: KeyPath) -> None:
-    if whole.live.successes > 1:
+def _live_passes(context: Any, at: KeyPath) -> None:
+    if context.live.successes > 1:
         at["successes"].refuse("must be 1 for live probes")
 
 
@@ -246,8 +251,8 @@ class _Probes(Part):
         super().check(value, at)
 
 
-def _check_primary(whole: Any, at: KeyPath) -> None:
-    if has_primary_probe(whole.spec) and not whole.spec.HasField("stateful"):
+def _check_primary(context: Any, at: KeyPath) -> None:
+    if has_primary_probe(context.spec) and not context.spec.HasField("stateful"):
         at["primary"].refuse("is for stateful services: set x-fairway.stateful")
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from proto.rules.cron import CronError, UnknownZone, parse
-from spec.kinds import Choice, Duration, Flag, Integer, Own, Text, entries
+from spec.kinds import Choice, Custom, Duration, Flag, Integer, Text, entries
 from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field, Part, Table
@@ -45,7 +45,7 @@ def _stateful(value: Any, spec: Any, at: KeyPath) -> None:
         spec.stateful.SetInParent()
 
 
-class _Stateful(Own):
+class _Stateful(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return [f"{_format_stateful(old)} -> {_format_stateful(new)}"]
 
@@ -58,13 +58,13 @@ def _format_stateful(stateful: objects.Stateful | None) -> str:
     return "stateful, unordered restarts" if stateful.unordered_restarts else "stateful"
 
 
-def _check_stateful(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind != objects.SERVICE_KIND_REPLICATED:
+def _check_stateful(context: Any, at: KeyPath) -> None:
+    if context.spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("is for replicated services")
 
 
-def _for_jobs(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind not in JOBS:
+def _for_jobs(context: Any, at: KeyPath) -> None:
+    if context.spec.kind not in JOBS:
         at.refuse("is for jobs: set deploy.mode to replicated-job or global-job")
 
 

@@ -297,7 +297,7 @@ class TextList(Kind):
 _WORDS_SCHEMA: Schema = {"anyOf": [{"type": ["string", "null"]}, {"type": "array", "items": Kind.schema}]}
 
 
-class Words(Kind):
+class CommandLine(Kind):
     """Reads a command into a StringList, from a list or a string with shell quoting. Null leaves it unset."""
 
     schema = _WORDS_SCHEMA
@@ -390,7 +390,7 @@ class Pairs(Kind):
         return reasons
 
 
-class Own(Kind):
+class Custom(Kind):
     """Delegates to custom functions, for keys that set several fields or accept several forms."""
 
     def __init__(
@@ -429,14 +429,14 @@ class Own(Kind):
         return self._none if value is None else self.format_value(value)
 
 
-def ignored(why: str) -> Own:
+def ignored(why: str) -> Custom:
     """Returns a kind that accepts a Compose key and warns that it has no effect."""
 
     def fill(value: Any, message: Any, at: KeyPath) -> None:
         if value:
             at.warn(f"has no effect: {why}")
 
-    return Own(fill, schema={})
+    return Custom(fill, schema={})
 
 
 def yes_or_no(value: Any) -> str:

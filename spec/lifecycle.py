@@ -6,7 +6,7 @@ from typing import Any
 
 from proto.rules.container_rules import HOOKS_MAX, INIT_TASKS_MAX
 from spec.container import Environment, absolute_problem
-from spec.kinds import Flag, Own, Text, Words, command, text_of
+from spec.kinds import CommandLine, Custom, Flag, Text, command, text_of
 from spec.problems import KeyPath
 from spec.references import reference_problem
 from spec.table import Field, Parts, Table
@@ -29,14 +29,14 @@ _PROCESS = (
     Field("environment", "environment", Environment(), "Variables in addition to those of the container"),
 )
 HOOK = Table(
-    Field("command", "command", Own(_command, schema=Words.schema), "A process in the container"),
+    Field("command", "command", Custom(_command, schema=CommandLine.schema), "A process in the container"),
     *_PROCESS,
-    Field("privileged", "", Own(_privileged, schema=Flag.schema)),
+    Field("privileged", "", Custom(_privileged, schema=Flag.schema)),
 )
 INIT_TASK = Table(
     Field("image", "image", Text(rule=reference_problem), "Image to run; by default that of the service"),
-    Field("entrypoint", "entrypoint", Words(), "Replaces the entrypoint of the image"),
-    Field("command", "command", Words(), "Replaces the command of the image"),
+    Field("entrypoint", "entrypoint", CommandLine(), "Replaces the entrypoint of the image"),
+    Field("command", "command", CommandLine(), "Replaces the command of the image"),
     *_PROCESS,
 )
 

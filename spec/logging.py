@@ -16,7 +16,7 @@ from proto.rules.container_rules import (
     LOG_SIZE_BYTES_MAX,
     LOG_SIZE_BYTES_MIN,
 )
-from spec.kinds import Duration, Flag, Integer, Own, Size, entries, ignored, text_of, word_of
+from spec.kinds import Custom, Duration, Flag, Integer, Size, entries, ignored, text_of, word_of
 from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
@@ -89,13 +89,13 @@ LOGGING = Table(
     Field(
         "driver",
         "",
-        Own(_driver, schema=word_of([*DRIVERS])),
+        Custom(_driver, schema=word_of([*DRIVERS])),
         "`json-file` and `local` keep logs on the task's host; `journald`, `syslog`, `fluentd` and `otlp` also send "
         "them to a receiver; `none` keeps nothing",
     ),
     *OPTIONS,
-    *(Field(f"options.{name}", "", Own(_sent)) for name in sorted(log_receivers.ALL_OPTIONS)),
-    Field("options", "options", Own(_sent, _check_sent)),
+    *(Field(f"options.{name}", "", Custom(_sent)) for name in sorted(log_receivers.ALL_OPTIONS)),
+    Field("options", "options", Custom(_sent, _check_sent)),
     *(Field(f"options.{name}", "", ignored(why), f"No effect: {why}") for name, why in _WITHOUT_EFFECT.items()),
 )
 

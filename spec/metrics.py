@@ -23,8 +23,8 @@ class _Metrics(Part):
         super().check(value, at)
 
 
-def _can_be_reached(whole: Any, at: KeyPath) -> None:
-    if not whole.spec.networks and not whole.spec.container.host_network:
+def _can_be_reached(context: Any, at: KeyPath) -> None:
+    if not context.spec.networks and not context.spec.container.host_network:
         at.refuse("needs a network, over which Prometheus reaches the tasks")
 
 

@@ -9,9 +9,9 @@ from proto import objects_pb2 as objects
 from proto.rules.addresses import IpAddress, parse_address
 from spec.kinds import (
     Choice,
+    Custom,
     Integer,
     Kind,
-    Own,
     Schema,
     Text,
     TextList,
@@ -183,8 +183,8 @@ def _check_ports(value: Any, at: KeyPath) -> None:
             place.refuse("hosts publish to themselves over IPv4 only; use 127.0.0.1")
 
 
-def _check_published(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
+def _check_published(context: Any, at: KeyPath) -> None:
+    spec = context.spec
     for index, port in enumerate(spec.ports):
         if not port.published:
             continue
@@ -197,7 +197,7 @@ def _check_published(whole: Any, at: KeyPath) -> None:
             )
 
 
-class Ports(Own):
+class Ports(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return set_changes(label, old, new, format_port) or [f"{label}s changed"]
 
@@ -234,12 +234,12 @@ def _networks(value: Any, spec: Any, at: KeyPath) -> None:
                 at[name][key].refuse("is not supported by Fairway")
 
 
-def _check_networks(whole: Any, at: KeyPath) -> None:
-    if len(whole.spec.networks) > NETWORKS_MAX:
-        at.refuse(f"has {len(whole.spec.networks)} networks; the limit is {NETWORKS_MAX}")
+def _check_networks(context: Any, at: KeyPath) -> None:
+    if len(context.spec.networks) > NETWORKS_MAX:
+        at.refuse(f"has {len(context.spec.networks)} networks; the limit is {NETWORKS_MAX}")
         return
-    for name in whole.spec.networks:
-        if name != DEFAULT_NETWORK and name not in whole.app.networks:
+    for name in context.spec.networks:
+        if name != DEFAULT_NETWORK and name not in context.app.networks:
             at.refuse(f"names the network {name!r}, which the file does not define under networks")
 
 
@@ -250,12 +250,12 @@ def _aliases_check(value: Any, at: KeyPath) -> None:
                 at[network]["aliases"].refuse(f"{alias!r} is not a name for DNS")
 
 
-class Networks(Own):
+class Networks(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return set_changes(label, old or ["none"], new or ["none"], str)
 
 
-class _Hosts(Own):
+class _Hosts(Custom):
     """Reads `extra_hosts` from a list of "NAME=ADDRESS" or "NAME:ADDRESS", or a mapping whose values may be lists."""
 
     def __init__(self) -> None:
@@ -366,7 +366,7 @@ NETWORK = (
     Field(
         "expose",
         "",
-        Own(_expose, schema={"type": "array", "items": Integer.schema}),
+        Custom(_expose, schema={"type": "array", "items": Integer.schema}),
         "Ports for other services; not published",
     ),
     Field(
@@ -387,7 +387,7 @@ NETWORK = (
         label="network",
         rule=_check_networks,
     ),
-    Field("networks", "network_aliases", Own(lambda value, spec, at: None, _aliases_check), label="network aliases"),
+    Field("networks", "network_aliases", Custom(lambda value, spec, at: None, _aliases_check), label="network aliases"),
     Field(
         "dns",
         "container.dns_servers",

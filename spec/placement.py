@@ -9,10 +9,10 @@ from spec.constraints import constraint_problem, key_problem
 from spec.constraints import parse as parse_constraint
 from spec.kinds import (
     Choice,
+    Custom,
     Duration,
     Flag,
     Integer,
-    Own,
     Schema,
     Text,
     TextList,
@@ -115,18 +115,18 @@ def _affinities(anti: bool) -> Any:
             if affinity.same == "host":
                 affinity.ClearField("same")
 
-    return Own(fill, schema={"type": "array", "items": _AFFINITY.schema()})
+    return Custom(fill, schema={"type": "array", "items": _AFFINITY.schema()})
 
 
-def _check_affinities(whole: Any, at: KeyPath) -> None:
-    affinities = whole.spec.placement.affinities
+def _check_affinities(context: Any, at: KeyPath) -> None:
+    affinities = context.spec.placement.affinities
     if len(affinities) > AFFINITIES_MAX:
         at.refuse(f"has {len(affinities)} affinities; the limit is {AFFINITIES_MAX}")
         return
     for affinity in affinities:
         if bool(affinity.service) == bool(affinity.constraint):
             at.refuse("needs either service or constraint")
-        elif affinity.service and affinity.service not in whole.app.services:
+        elif affinity.service and affinity.service not in context.app.services:
             at.refuse(f"names the service {affinity.service!r}, which the file does not define")
         elif affinity.constraint and affinity.required:
             at.refuse("has a required constraint; use deploy.placement.constraints")
@@ -137,10 +137,10 @@ def _check_affinities(whole: Any, at: KeyPath) -> None:
         _AFFINITY.check(affinity, at)
 
 
-def _check_per_host(whole: Any, at: KeyPath) -> None:
+def _check_per_host(context: Any, at: KeyPath) -> None:
     """Rejects spreading, packing and per-host limits for global services, which run one task on each host."""
-    placement = whole.spec.placement
-    if whole.spec.kind in FOLLOWING and (placement.spread_over or placement.per_node_max or placement.pack):
+    placement = context.spec.placement
+    if context.spec.kind in FOLLOWING and (placement.spread_over or placement.per_node_max or placement.pack):
         at.refuse("has no effect with a global mode, which runs one task on each host")
 
 
@@ -160,16 +160,16 @@ def _depends_on(value: Any, spec: Any, at: KeyPath) -> None:
         spec.depends_on.add(service=name, condition=condition, restart=restart)
 
 
-def _check_dependencies(whole: Any, at: KeyPath) -> None:
-    for dependency in whole.spec.depends_on:
+def _check_dependencies(context: Any, at: KeyPath) -> None:
+    for dependency in context.spec.depends_on:
         place = at[dependency.service]
-        if dependency.service == whole.name:
+        if dependency.service == context.name:
             place.refuse("names the service itself")
-        elif dependency.service not in whole.app.services:
+        elif dependency.service not in context.app.services:
             place.refuse(f"names the service {dependency.service!r}, which the file does not define")
 
 
-class _Dependencies(Own):
+class _Dependencies(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         shown = {value: word.removeprefix("service_").partition("_")[0] for word, value in DEPENDENCIES.items()}
         was, now = ({f"on {one.service} ({shown[one.condition]})" for one in side or ()} for side in (old, new))
@@ -188,10 +188,10 @@ def _priority(value: Any, precedence: Any, at: KeyPath) -> None:
         precedence.priority = number
 
 
-def _check_group(whole: Any, at: KeyPath) -> None:
+def _check_group(context: Any, at: KeyPath) -> None:
     """Validates a group of services that start together. No member may wait for another, or neither would start."""
-    spec = whole.spec
-    services = whole.app.services
+    spec = context.spec
+    services = context.app.services
     group = spec.precedence.group
     if spec.HasField("stateful") and not spec.stateful.unordered:
         at.refuse("starts all tasks at once, and a stateful service one after the other: use order: unordered")
@@ -248,7 +248,7 @@ PLACEMENT = (
     Field(
         "deploy.placement.preferences",
         "placement.spread_over",
-        Own(_preferences, _check_spread, _format_spread, {"type": "array"}),
+        Custom(_preferences, _check_spread, _format_spread, {"type": "array"}),
         "[Spread tasks](scheduling.md) over the values of a label",
         label="spread over",
         rule=_check_per_host,
@@ -284,14 +284,14 @@ PLACEMENT = (
     Field(
         "x-fairway.placement",
         "placement.affinities",
-        Own(lambda value, spec, at: None),
+        Custom(lambda value, spec, at: None),
         label="affinities",
         rule=_check_affinities,
     ),
     Field(
         "restart",
         "",
-        Own(_restart, schema={"type": ["string", "boolean"]}),
+        Custom(_restart, schema={"type": ["string", "boolean"]}),
         "Tasks that exit are replaced by new ones, with a growing delay",
     ),
     Field(
@@ -321,14 +321,14 @@ PLACEMENT = (
     Field(
         "x-fairway.priority",
         "precedence.priority",
-        Own(_priority, Integer(-PRIORITY_MAX, PRIORITY_MAX).check, str, Integer.schema, none="0"),
+        Custom(_priority, Integer(-PRIORITY_MAX, PRIORITY_MAX).check, str, Integer.schema, none="0"),
         "[Scheduling priority](scheduling.md#priorities), -1000 to 1000",
         restarts=False,
     ),
     Field(
         "x-fairway.preempt",
         "precedence.never_preempts",
-        Own(_preempts, formatter=lambda value: yes_or_no(not value), schema=Flag.schema, none="yes"),
+        Custom(_preempts, formatter=lambda value: yes_or_no(not value), schema=Flag.schema, none="yes"),
         "`false`: never stop tasks with a [lower priority](scheduling.md#priorities)",
         label="preempts",
         restarts=False,

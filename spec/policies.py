@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from spec.balance import LABELS_MAX, NAME, RULES, SELECTOR, check_directions
-from spec.kinds import Own, Pairs, Text, entries
+from spec.kinds import Custom, Pairs, Text, entries
 from spec.problems import KeyPath
 from spec.table import Field, Table
 
@@ -31,7 +31,7 @@ POLICY = Table(
     Field(
         "selects",
         "selects",
-        Own(_selects, _check_selects, schema={"type": "object"}),
+        Custom(_selects, _check_selects, schema={"type": "object"}),
         "`{}`: every service of the tenant",
         needs_value=True,
     ),

@@ -39,8 +39,8 @@ class Pids(Integer):
 
 
 def _below(reserved: str, limit: str, what: str) -> Any:
-    def rule(whole: Any, at: KeyPath) -> None:
-        resources = whole.spec.resources
+    def rule(context: Any, at: KeyPath) -> None:
+        resources = context.spec.resources
         if 0 < getattr(resources, limit) < getattr(resources, reserved):
             at.refuse(f"reserves more {what} than the limit")
 

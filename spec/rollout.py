@@ -6,7 +6,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from spec import formatting
-from spec.kinds import Choice, Duration, Flag, Integer, Own, Pairs, Scaled, Schema, Text, text_of
+from spec.kinds import Choice, Custom, Duration, Flag, Integer, Pairs, Scaled, Schema, Text, text_of
 from spec.placement import FOLLOWING
 from spec.problems import KeyPath
 from spec.table import Field, Part, Parts, Table
@@ -96,8 +96,8 @@ def _one_at_a_time(config: Any) -> None:
     config.parallelism = 1
 
 
-def _not_for_jobs(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind in JOBS:
+def _not_for_jobs(context: Any, at: KeyPath) -> None:
+    if context.spec.kind in JOBS:
         at.refuse("has no effect on a job, which runs again when it is changed")
 
 
@@ -187,7 +187,7 @@ _STEP = Table(
     Field(
         "wait",
         "wait_ms",
-        Own(_by_hand, lambda value, at: Duration(0, YEAR_MS).check(value, at)),
+        Custom(_by_hand, lambda value, at: Duration(0, YEAR_MS).check(value, at)),
         "Time before the next step; `by hand` by default",
     ),
 )
@@ -219,7 +219,7 @@ _ROLLOUT = Table(
     Field(
         "check",
         "check",
-        Own(_check, _check_check, schema=_CHECK_SCHEMA),
+        Custom(_check, _check_check, schema=_CHECK_SCHEMA),
         "Metric that decides whether the canary continues",
     ),
 )
@@ -244,9 +244,9 @@ class _Rollout(Part):
             at["keep"].refuse("only works with strategy: blue-green")
 
 
-def _check_rollout(whole: Any, at: KeyPath) -> None:
-    _not_for_jobs(whole, at)
-    spec = whole.spec
+def _check_rollout(context: Any, at: KeyPath) -> None:
+    _not_for_jobs(context, at)
+    spec = context.spec
     if spec.rollout.HasField("check") and not spec.networks:
         at["check"].refuse("needs a network: the new tasks are asked over it")
     if spec.rollout.strategy != objects.RolloutSpec.STRATEGY_BLUE_GREEN:
@@ -263,7 +263,7 @@ def _check_rollout(whole: Any, at: KeyPath) -> None:
         at.refuse("is blue-green, which is for replicated services")
 
 
-class _Quiet(Part):
+class _SummarisedPart(Part):
     """Reports a change in plans without listing the fields that differ."""
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
@@ -279,7 +279,7 @@ ROLLOUT = (
     Field(
         "deploy.update_config",
         "update",
-        _Quiet(_update_table(ACTIONS), prepare=_one_at_a_time),
+        _SummarisedPart(_update_table(ACTIONS), prepare=_one_at_a_time),
         "[How tasks are updated](rollouts.md)",
         label="how it is updated",
         restarts=False,
@@ -288,7 +288,7 @@ ROLLOUT = (
     Field(
         "deploy.rollback_config",
         "rollback",
-        _Quiet(
+        _SummarisedPart(
             _update_table({word: value for word, value in ACTIONS.items() if word != "rollback"}),
             prepare=_one_at_a_time,
         ),

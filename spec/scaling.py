@@ -7,7 +7,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from spec import formatting
-from spec.kinds import Duration, Integer, Own, Scaled, text_of
+from spec.kinds import Custom, Duration, Integer, Scaled, text_of
 from spec.placement import REPLICAS_MAX
 from spec.problems import KeyPath
 from spec.rollout import JOBS, METRIC, MILLION, share_millionths
@@ -137,9 +137,9 @@ def _number(value: float) -> str:
     return str(int(value)) if math.isclose(value, int(value)) else f"{value:g}"
 
 
-def _check_autoscale(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
-    resources = whole.spec.resources
+def _check_autoscale(context: Any, at: KeyPath) -> None:
+    spec = context.spec
+    resources = context.spec.resources
     scale = spec.autoscale
     if spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("is for replicated services")
@@ -205,8 +205,8 @@ def format_budget(budget: Any) -> str:
     return "none"
 
 
-def _budget_not_for_jobs(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind in JOBS:
+def _budget_not_for_jobs(context: Any, at: KeyPath) -> None:
+    if context.spec.kind in JOBS:
         at.refuse("cannot be used for jobs")
 
 
@@ -223,7 +223,7 @@ SCALING = (
     Field(
         "x-fairway.disruption_budget",
         "disruption_budget",
-        Own(
+        Custom(
             _budget,
             _check_budget,
             format_budget,

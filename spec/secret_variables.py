@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from proto import objects_pb2 as objects
 from spec.container import variable_problem, variable_value_problem
-from spec.kinds import Own, Pairs, pairs
+from spec.kinds import Custom, Pairs, pairs
 from spec.problems import KeyPath
 from spec.table import Field
 
@@ -65,6 +65,6 @@ def check_secret_variables(container: objects.ContainerSpec, service: KeyPath) -
 SECRET_VARIABLES = Field(
     "x-fairway.secret_environment",
     "",
-    Own(_fill, schema=Pairs.schema),
+    Custom(_fill, schema=Pairs.schema),
     "Variables, each with the [secret](secrets.md#secrets-as-variables) that has its value",
 )

@@ -18,7 +18,7 @@ from spec.exports import EXPORT
 from spec.health import HEALTH
 from spec.http.service import HTTP
 from spec.jobs import KIND, settle_job
-from spec.kinds import Flag, Own, Pairs, entries, text_of, word_of
+from spec.kinds import Custom, Flag, Pairs, entries, text_of, word_of
 from spec.lifecycle import LIFECYCLE
 from spec.logging import LOGS
 from spec.metrics import METRICS
@@ -81,25 +81,25 @@ SERVICE = Table(
     Field(
         "x-fairway.mounts",
         "",
-        Own(_nothing, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
+        Custom(_nothing, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
         "How to deploy a [project file](project-files.md): `ship`, `seed` or `data` for each path",
     ),
-    Field("deploy.labels", "", Own(_nothing, schema=Pairs.schema), "Labels of the service"),
-    Field("profiles", "", Own(_nothing, schema={"type": "array", "items": {"type": "string"}}), "As in Compose"),
+    Field("deploy.labels", "", Custom(_nothing, schema=Pairs.schema), "Labels of the service"),
+    Field("profiles", "", Custom(_nothing, schema={"type": "array", "items": {"type": "string"}}), "As in Compose"),
     Field(
         "build",
         "",
-        Own(_nothing, schema={"type": ["string", "object"]}),
+        Custom(_nothing, schema={"type": ["string", "object"]}),
         "[Built](images.md#build) on your machine and loaded into the cluster",
     ),
-    Field("attach", "", Own(_nothing, schema=Flag.schema), "No effect. Use `fairway logs`"),
+    Field("attach", "", Custom(_nothing, schema=Flag.schema), "No effect. Use `fairway logs`"),
     *WITHOUT_EFFECT,
     hints=HINTS,
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class ServiceContext:
     """Gives a field's rule access to the whole service and its app."""
 
     app: control.AppSpec
@@ -136,11 +136,11 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
             spec.ClearField(name)
 
 
-def check_service(whole: Whole, at: KeyPath) -> None:
+def check_service(context: ServiceContext, at: KeyPath) -> None:
     """Runs all checks of a service that need no cluster state."""
-    SERVICE.check(whole.spec, at, whole)
-    check_secret_variables(whole.spec.container, at)
-    if not whole.spec.container.image:
+    SERVICE.check(context.spec, at, context)
+    check_secret_variables(context.spec.container, at)
+    if not context.spec.container.image:
         at.refuse("has no image")
 
 

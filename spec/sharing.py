@@ -10,7 +10,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import SHIM_PREFIX, ipc_sysctl
-from spec.kinds import Own, Schema, Text, text_of, yes_or_no
+from spec.kinds import Custom, Schema, Text, text_of, yes_or_no
 from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field
@@ -51,7 +51,7 @@ def settle_containers(app: Any, at: KeyPath) -> None:
                 at[name][key].refuse(f"names the container {container!r}, and no service here has that container_name")
 
 
-def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Own:
+def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Custom:
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
         text = text_of(value)
         if owner := owner_of(text):
@@ -61,7 +61,7 @@ def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Own:
         elif text not in own:
             at.refuse(f'{text!r} is not host, private or "service:NAME"')
 
-    return Own(fill, schema={"type": "string"})
+    return Custom(fill, schema={"type": "string"})
 
 
 def _network_mode(value: Any, spec: Any, at: KeyPath) -> None:
@@ -91,22 +91,22 @@ def owner_of_tasks(spec: Any) -> tuple[str, str]:
 
 
 def _rule(key: str) -> Callable[[Any, KeyPath], None]:
-    def rule(whole: Any, at: KeyPath) -> None:
-        if owner_of_tasks(whole.spec)[0] == key:  # check only once, at the first key that names a service
-            _check(whole, at)
+    def rule(context: Any, at: KeyPath) -> None:
+        if owner_of_tasks(context.spec)[0] == key:  # check only once, at the first key that names a service
+            _check(context, at)
 
     return rule
 
 
-def _check(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
-    app = whole.app
+def _check(context: Any, at: KeyPath) -> None:
+    spec = context.spec
+    app = context.app
     owners = _owners(spec)
     owner = next(iter(owners.values()))
     if len({*owners.values()}) > 1:
         at.refuse(" and ".join(f"{key} names {name}" for key, name in owners.items()) + "; they must name one service")
         return
-    if owner == whole.name:
+    if owner == context.name:
         at.refuse("names the service itself")
     elif owner not in app.services:
         at.refuse(f"names the service {owner!r}, which the file does not define")
@@ -147,18 +147,18 @@ def _check_beside(spec: Any, other: objects.ServiceSpec, name: str, at: KeyPath)
         at.refuse(f"names {name!r}, which starts first, and the group {spec.precedence.group} starts at once")
 
 
-def _check_host_network(whole: Any, at: KeyPath) -> None:
-    container = whole.spec.container
-    if whole.spec.networks:
+def _check_host_network(context: Any, at: KeyPath) -> None:
+    container = context.spec.container
+    if context.spec.networks:
         at.refuse("is host, so the service cannot have networks")
     for name in sorted(container.sysctls):
         if name.startswith("net."):
             at.refuse(f"is host, so the sysctl {name} belongs to the host")
 
 
-def _flag() -> Own:
+def _flag() -> Custom:
     """Returns the kind for a flag that is set by another row with the same key."""
-    return Own(lambda value, spec, at: None, formatter=yes_or_no, none="no")
+    return Custom(lambda value, spec, at: None, formatter=yes_or_no, none="no")
 
 
 _TEXT: Schema = {"type": "string"}
@@ -178,7 +178,7 @@ SHARING = (
     Field(
         "network_mode",
         "",
-        Own(_network_mode, schema=_TEXT),
+        Custom(_network_mode, schema=_TEXT),
         "`bridge`: as in Docker, but on the app's [default network](compose.md#dockers-own-networks). `none`, or "
         "`service:NAME` for a [sidecar](hooks-and-sidecars.md#sidecars). `host` needs "
         "a [permission](permissions.md); the service then has no virtual IP, published ports or DNS name",

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from spec.kinds import Own, Text, elements, set_changes, text_of
+from spec.kinds import Custom, Text, elements, set_changes, text_of
 from spec.network import DNS_NAME, address_of
 from spec.placement import FOLLOWING
 from spec.problems import KeyPath
@@ -23,16 +23,16 @@ def tasks_max(spec: Any) -> int:
     return max(spec.replicas, spec.autoscale.replicas_max if spec.HasField("autoscale") else 0)
 
 
-def _others(whole: Any) -> Iterator[tuple[str, Any]]:
+def _others(context: Any) -> Iterator[tuple[str, Any]]:
     """Yields the services whose names sort before this one, so that each conflict is reported only once."""
-    return ((name, whole.app.services[name]) for name in sorted(whole.app.services) if name < whole.name)
+    return ((name, context.app.services[name]) for name in sorted(context.app.services) if name < context.name)
 
 
-def _check_name(whole: Any, at: KeyPath) -> None:
-    if (count := tasks_max(whole.spec)) > 1:
+def _check_name(context: Any, at: KeyPath) -> None:
+    if (count := tasks_max(context.spec)) > 1:
         at.refuse(f"can only name a single task, but the service has {count}; leave it out")
-    for name, other in _others(whole):
-        if other.container_name == whole.spec.container_name:
+    for name, other in _others(context):
+        if other.container_name == context.spec.container_name:
             at.refuse(f"is already used by services.{name} too")
 
 
@@ -49,14 +49,14 @@ def _check_addresses(value: Any, at: KeyPath) -> None:
                 place.refuse(f"{text} cannot be the address of a container")
 
 
-def _check_taken(whole: Any, at: KeyPath) -> None:
-    fixed = whole.spec.fixed_addresses
-    if (count := tasks_max(whole.spec)) > 1:
+def _check_taken(context: Any, at: KeyPath) -> None:
+    fixed = context.spec.fixed_addresses
+    if (count := tasks_max(context.spec)) > 1:
         at.refuse(f"needs a service with one task, but this one has {count}; leave the address out")
     for network in sorted(fixed):
-        if network not in whole.spec.networks:
+        if network not in context.spec.networks:
             at[network].refuse("has an address in a network that the service does not use")
-        for name, other in _others(whole):
+        for name, other in _others(context):
             taken = other.fixed_addresses[network].values if network in other.fixed_addresses else ()
             for address in sorted({*fixed[network].values} & {*taken}):
                 at[network].refuse(f"has the address {address}, as services.{name} does")
@@ -85,16 +85,16 @@ def _check_links(value: Any, at: KeyPath) -> None:
             at[index].refuse(f"{link.name!r} is not a name for DNS")
 
 
-def _check_linked(whole: Any, at: KeyPath) -> None:
-    for index, link in enumerate(whole.spec.links):
+def _check_linked(context: Any, at: KeyPath) -> None:
+    for index, link in enumerate(context.spec.links):
         if link.external:
             continue
         service, _, other_app = link.service.partition(".")
-        if not other_app and service not in whole.app.services:
+        if not other_app and service not in context.app.services:
             at[index].refuse(f"names the service {service!r}, which the file does not define")
 
 
-class _Links(Own):
+class _Links(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return set_changes(label, old, new, lambda link: f"{link.name} to {link.service}")
 
@@ -111,7 +111,7 @@ SINGLE_TASK = (
     Field(
         "networks",
         "fixed_addresses",
-        Own(lambda value, spec, at: None, _check_addresses),
+        Custom(lambda value, spec, at: None, _check_addresses),
         label="fixed addresses",
         restarts=False,
         rule=_check_taken,
@@ -127,7 +127,7 @@ SINGLE_TASK = (
     Field(
         "external_links",
         "",
-        Own(_external_links, schema={"type": "array", "items": {"type": "string"}}),
+        Custom(_external_links, schema={"type": "array", "items": {"type": "string"}}),
         "Additional names of services in other apps (`container_name` or `APP-SERVICE-1`) on a shared network",
     ),
 )

@@ -116,20 +116,20 @@ class Table:
             return f"is not supported by Fairway ({self.hints[path]})"
         return why_unknown(key, known)
 
-    def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
+    def check(self, message: Any, at: KeyPath, context: Any = None) -> None:
         """Validates the fields that are set. Their rules receive `whole`, which defaults to the message."""
-        self._check(self._targets, message, at, message if whole is None else whole)
+        self._check(self._targets, message, at, message if context is None else context)
 
-    def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, whole: Any) -> None:
+    def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, context: Any) -> None:
         for descriptor, value in message.ListFields():  # skips unset fields, which are the majority
             found = known.get(descriptor.name)
             if isinstance(found, dict):
-                self._check(found, value, at, whole)
+                self._check(found, value, at, context)
             elif found is not None:
                 place = at.below(found.path)
                 found.kind.check(value, place)
                 if found.rule is not None:
-                    found.rule(whole, place)
+                    found.rule(context, place)
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
         """Describes the changes that replace tasks, or the other changes if `restarts` is false."""

@@ -74,10 +74,10 @@ def _sample(app: control.AppSpec, name: str) -> Subject:
     return Subject(app.name, name, labels, spec.container.image, slot=slot)
 
 
-def check_hostname(whole: Any, at: KeyPath) -> None:
-    text = whole.spec.container.hostname
+def check_hostname(context: Any, at: KeyPath) -> None:
+    text = context.spec.container.hostname
     try:
-        filled_hostname(text, _sample(whole.app, whole.name))
+        filled_hostname(text, _sample(context.app, context.name))
     except TemplateError as error:
         at.refuse(f"the template {text!r} gives no host name: {error}" if "{{" in text else str(error))
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from proto.zones_pb2 import ON_DISCONNECT_KEEP, ON_DISCONNECT_REPLACE
-from spec.kinds import Choice, Integer, Own, entries
+from spec.kinds import Choice, Custom, Integer, entries
 from spec.placement import FOLLOWING, REPLICAS_MAX
 from spec.problems import KeyPath
 from spec.rollout import JOBS
@@ -28,16 +28,16 @@ def _owner(spec: objects.ServiceSpec) -> str:
     return container.sharing.processes or container.sharing.ipc or container.network_of
 
 
-def _check_kept(whole: Any, at: KeyPath) -> None:
+def _check_kept(context: Any, at: KeyPath) -> None:
     """Validates `on_disconnect: keep`. The leader rejects volumes with leases, since it also knows other apps'."""
-    spec = whole.spec
+    spec = context.spec
     if not is_kept(spec):
         return
     if spec.kind in JOBS:
         at.refuse("cannot be keep for a job: only the leader counts its runs")
     if spec.floating_addresses:
         at.refuse("cannot be keep with a floating address, which a host that is cut off has to give up")
-    if _owner(spec) or any(_owner(other) == whole.name for other in whole.app.services.values()):
+    if _owner(spec) or any(_owner(other) == context.name for other in context.app.services.values()):
         at.refuse("cannot be keep for services that share a network, processes or IPC: the leader restarts those")
 
 
@@ -52,9 +52,9 @@ def _fill_counts(value: Any, zones: Any, at: KeyPath) -> None:
             at[zone].refuse(str(error))
 
 
-def _check_counts(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
-    counts = whole.spec.zones.counts
+def _check_counts(context: Any, at: KeyPath) -> None:
+    spec = context.spec
+    counts = context.spec.zones.counts
     if len(counts) > ZONES_MAX:
         at.refuse(f"has {len(counts)} zones; the limit is {ZONES_MAX}")
     elif not all(0 < len(zone) <= ZONE_CHARACTERS_MAX and zone.isprintable() for zone in counts):
@@ -90,7 +90,7 @@ ZONES = (
     Field(
         "x-fairway.replicas_per_zone",
         "zones.counts",
-        Own(_fill_counts, formatter=counts_text, schema={"type": "object", "additionalProperties": Integer.schema}),
+        Custom(_fill_counts, formatter=counts_text, schema={"type": "object", "additionalProperties": Integer.schema}),
         "Number of tasks [in each zone](sites.md#a-site-that-is-cut-off), such as `{home: 1, cloud: 2}`",
         restarts=False,
         rule=_check_counts,

@@ -17,7 +17,7 @@ RECORD = "initial.json"  # beside the data
 
 
 @dataclass(frozen=True)
-class Initial:
+class InitialFiles:
     source: str = ""  # the digest of the image or the project's files
     count: int = 0
     fingerprint: int = 0
@@ -31,11 +31,11 @@ def note(data: Path, source: str) -> None:
             durable.write(data.with_name(RECORD), json.dumps(asdict(initial)).encode())
 
 
-def read(data: Path) -> Initial:
+def read(data: Path) -> InitialFiles:
     try:
-        return Initial(**json.loads(data.with_name(RECORD).read_text()))
+        return InitialFiles(**json.loads(data.with_name(RECORD).read_text()))
     except (OSError, ValueError, TypeError):
-        return Initial()
+        return InitialFiles()
 
 
 def is_unwritten(data: Path) -> bool:
@@ -47,7 +47,7 @@ def is_unwritten(data: Path) -> bool:
         return False
 
 
-def _observe(data: Path, source: str, count_max: int) -> Initial:
+def _observe(data: Path, source: str, count_max: int) -> InitialFiles:
     count = fingerprint = 0
     has_files = False
     for path, info in itertools.islice(walk(data), count_max):
@@ -56,4 +56,4 @@ def _observe(data: Path, source: str, count_max: int) -> Initial:
         fingerprint ^= int.from_bytes(hashlib.sha256(ascii((path, state)).encode()).digest())
         count += 1
         has_files = has_files or not is_folder
-    return Initial(source, count, fingerprint, has_files)
+    return InitialFiles(source, count, fingerprint, has_files)

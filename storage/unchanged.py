@@ -18,7 +18,7 @@ Signature = tuple[tuple[bytes, int, int, int], ...]
 
 
 @dataclass
-class _Known:
+class _CachedRecord:
     recorded: tuple[int, int]  # inode and mtime of following.RECORD
     expected: dict[bytes, ShippedEntry]
     signature: Signature | None = None
@@ -30,7 +30,7 @@ class Unchanged:
     """Caches comparisons, so that a volume's files are reread only if their metadata have changed."""
 
     def __init__(self) -> None:
-        self._known: dict[Path, _Known] = {}
+        self._known: dict[Path, _CachedRecord] = {}
 
     def look(self, data: Path, now_s: float | None = None) -> bool:
         """Returns whether the volume is known to be unchanged. Blocking."""
@@ -43,7 +43,7 @@ class Unchanged:
         recorded = record.st_ino, record.st_mtime_ns
         known = self._known.get(data)
         if known is None or known.recorded != recorded:
-            known = self._known[data] = _Known(recorded, entries_of(following.begun_with(data)))
+            known = self._known[data] = _CachedRecord(recorded, entries_of(following.begun_with(data)))
         elif not known.unchanged and now_s < known.looked_s + CHANGED_AGAIN_S:
             return False
         known.looked_s = now_s
@@ -54,7 +54,7 @@ class Unchanged:
             known.signature = None
         return known.unchanged
 
-    def _compare(self, data: Path, known: _Known) -> bool:
+    def _compare(self, data: Path, known: _CachedRecord) -> bool:
         root = os.open(data, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
             before, known.signature = known.signature, _signature(root, known.expected)

@@ -10,7 +10,7 @@ from contextlib import closing
 import grpc
 
 from bench.fairway_side import FairwaySide
-from bench.ingress.load import Way
+from bench.ingress.load import LoadTarget
 from bench.programs import WAIT_SECONDS_MAX, wait
 from bench.size import sized
 from lab.layout import LabError
@@ -23,7 +23,7 @@ _HEADER = "x-change"
 
 
 def change_times(
-    side: FairwaySide, app: control_pb2.AppSpec, hosts: Sequence[Way], count: int
+    side: FairwaySide, app: control_pb2.AppSpec, hosts: Sequence[LoadTarget], count: int
 ) -> dict[str, list[float]]:
     """Returns the milliseconds until the last host serves each change, from the "commit" and from the "call".
 
@@ -62,7 +62,7 @@ def change_times(
     return found
 
 
-def _seen_at(way: Way, host: str, value: str) -> float:
+def _seen_at(way: LoadTarget, host: str, value: str) -> float:
     with closing(way.connect(host)) as connection:
 
         def changed() -> bool:

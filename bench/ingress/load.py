@@ -30,7 +30,7 @@ HTTP2 = "HTTP/2"
 
 
 @dataclass(frozen=True)
-class Way:
+class LoadTarget:
     network: Path  # the client's namespace
     address: str
     port: int
@@ -69,7 +69,7 @@ class Way:
         return [*place, *from_debian("usr/bin/h2load", "nghttp2-client"), *options, url]
 
 
-def figures(name: str, way: Way, seconds: float, cores: str) -> dict[str, float]:
+def figures(name: str, way: LoadTarget, seconds: float, cores: str) -> dict[str, float]:
     """Runs the load, and returns its figures. Raises LabError if a request fails, since fast errors would look good."""
     with tempfile.NamedTemporaryFile("r") as log:
         before = user_and_kernel_seconds(way.pids)
@@ -84,7 +84,7 @@ def figures(name: str, way: Way, seconds: float, cores: str) -> dict[str, float]
     return found | {"rate": float(rate[1]), "user": user, "kernel": kernel, "memory": pss_mb(way.pids)}
 
 
-def profile(way: Way, seconds: float, cores: str, file: Path) -> str:
+def profile(way: LoadTarget, seconds: float, cores: str, file: Path) -> str:
     """Returns the shares of the proxy's CPU time by binary, or the reason why there is no profile.
 
     The profile by function is written to `file`. Envoy's binary is stripped, so it shows only addresses.

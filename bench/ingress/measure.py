@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.ingress.changes import POLL_SECONDS, ROUTES, change_times
-from bench.ingress.load import AT_ONCE, HTTP2, HTTP2_CONNECTIONS, HTTPS, PLAIN, Way, figures, profile
+from bench.ingress.load import AT_ONCE, HTTP2, HTTP2_CONNECTIONS, HTTPS, PLAIN, LoadTarget, figures, profile
 from bench.ingress.peers import (
     BACKEND_PORT,
     HOST_NAME,
@@ -54,7 +54,7 @@ FIGURES = {
     "kernel": ("proxy CPU, kernel", "µs/request"),
     "memory": ("proxy memory", "MB"),
 }
-Ways = dict[tuple[str, str], Way]  # by the title of their rows, and the proxy
+Ways = dict[tuple[str, str], LoadTarget]  # by the title of their rows, and the proxy
 Found = dict[tuple[str, str], list[dict[str, float]]]  # the figures of each run
 
 
@@ -73,7 +73,7 @@ def measure(sides: Sequence[str]) -> Report:
         lab = side.lab
         _use_one_thread(side)
         side.deploy("ingress", _app(others))
-        hosts = [Way(lab.client_namespace(lab.client()), lab.address(host), HTTP_PORT) for host in lab.hosts()]
+        hosts = [LoadTarget(lab.client_namespace(lab.client()), lab.address(host), HTTP_PORT) for host in lab.hosts()]
         wait(lambda: all(way.answers() for way in hosts), "every host serves the route", START_SECONDS_MAX)
         with _proxies(side, hosts[0], peers, Path(folder)) as ways:
             _pin(ways.values(), cores[-1:])
@@ -137,7 +137,7 @@ def _envoy(lab: Lab, host: str) -> list[int]:
     return found
 
 
-def _pin(ways: Iterable[Way], cores: Sequence[int]) -> None:
+def _pin(ways: Iterable[LoadTarget], cores: Sequence[int]) -> None:
     for pid in (pid for way in ways for pid in way.pids):
         for thread in Path(f"/proc/{pid}/task").iterdir():
             with contextlib.suppress(ProcessLookupError):
@@ -145,12 +145,12 @@ def _pin(ways: Iterable[Way], cores: Sequence[int]) -> None:
 
 
 @contextlib.contextmanager
-def _proxies(side: FairwaySide, host: Way, peers: Sequence[str], folder: Path) -> Iterator[Ways]:
+def _proxies(side: FairwaySide, host: LoadTarget, peers: Sequence[str], folder: Path) -> Iterator[Ways]:
     ways: Ways = {}
 
     def add(name: str, pids: Sequence[int], ports: Mapping[str, int]) -> None:
         for protocol, port in ports.items():
-            ways[protocol, name] = Way(host.network, host.address, port, pids, protocol)
+            ways[protocol, name] = LoadTarget(host.network, host.address, port, pids, protocol)
             wait(ways[protocol, name].answers, f"{name} answers {protocol}")
 
     add("fairway", _envoy(side.lab, "host-1"), {PLAIN: HTTP_PORT, HTTPS: HTTPS_PORT, HTTP2: HTTPS_PORT})
@@ -174,7 +174,7 @@ def _between_tasks(side: FairwaySide) -> Ways:
     tasks = {task.service: task for task in side.tasks("ingress")}
     network = Path(f"/proc/{lab.process_ids('host-1')['fairwayd']}/root/run/fairway/netns/{tasks['caller'].meta.id}")
     pids = {"mesh": _envoy(lab, "host-1") + _envoy(lab, "host-2"), "plain": []}
-    ways = {(MESH, name): Way(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
+    ways = {(MESH, name): LoadTarget(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
     wait(lambda: all(way.answers() for way in ways.values()), "tasks reach each other")
     return ways
 

@@ -39,7 +39,7 @@ GRPC_RATIO_MIN = 0.13
 
 
 @dataclass
-class Found:
+class Results:
     """Holds one side's measurements."""
 
     loads: dict[tuple[str, int], list[Load]] = field(default_factory=dict)
@@ -57,7 +57,7 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
     """Measures the named sides ("fairway", "etcd"). `brief` measures only what has a bar, in fewer rounds."""
     rounds = BRIEF_ROUNDS if brief else ROUNDS
     loads = [load for load in LOADS if load[0] == "write" or not brief]
-    found = {"fairway": Found(), "etcd": Found()}
+    found = {"fairway": Results(), "etcd": Results()}
     grpc: list[Load] = []
     grpc_single: list[Load] = []
     makers = [make for make in (EtcdMembers, FairwayMembers) if make.name in sides]
@@ -96,7 +96,7 @@ def _say(side: str, text: str) -> None:
     print(f"{side}: {text}", file=sys.stderr, flush=True)
 
 
-def _idle(members: FairwayMembers | EtcdMembers, found: Found) -> None:
+def _idle(members: FairwayMembers | EtcdMembers, found: Results) -> None:
     time.sleep(SETTLE_SECONDS)
     found.idle_percent = cpu_percent([[pid] for pid in members.pids()], IDLE_SECONDS)
     found.fresh_mb = [pss_mb([pid]) for pid in members.pids()]
@@ -104,7 +104,7 @@ def _idle(members: FairwayMembers | EtcdMembers, found: Found) -> None:
 
 
 def _alternate(
-    members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Found], what: str, clients: int, count: int
+    members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Results], what: str, clients: int, count: int
 ) -> float:
     """Alternates one load between the sides, keeps the calmest rounds, and returns other processes' CPU share."""
 
@@ -126,7 +126,7 @@ def _load(members: FairwayMembers | EtcdMembers, what: str, clients: int) -> Loa
     return load
 
 
-def _full(members: FairwayMembers | EtcdMembers, found: Found) -> None:
+def _full(members: FairwayMembers | EtcdMembers, found: Results) -> None:
     members.fill(OBJECTS)
     time.sleep(SETTLE_SECONDS)
     found.full_mb = [pss_mb([pid]) for pid in members.pids()]
@@ -138,8 +138,8 @@ def _full(members: FairwayMembers | EtcdMembers, found: Found) -> None:
 
 
 def _report(
-    ours: Found,
-    etcd: Found,
+    ours: Results,
+    etcd: Results,
     grpc: list[Load],
     grpc_single: list[Load],
     disturbed: dict[tuple[str, int], float],

@@ -25,7 +25,7 @@ Peer = tuple[str, int]
 
 
 @dataclass
-class _Waiting:
+class _PendingReply:
     answered: trio.Event = field(default_factory=trio.Event)
     content: bytes | None = None
 
@@ -34,7 +34,7 @@ class Datagrams:
     """Owns the shared sockets. Create it on the thread of the asyncio loop."""
 
     def __init__(self) -> None:
-        self._open: dict[bytes, _Waiting] = {}
+        self._open: dict[bytes, _PendingReply] = {}
         self._asker = _listen(0, self._heard)
         self._probes = _listen(PROBE_PORT, self._probed)
         self._tunnel = _listen(VXLAN_PORT, self._tunnelled)
@@ -42,7 +42,7 @@ class Datagrams:
     async def tell(self, own: str, address: str, content: bytes, seconds_max: float) -> bytes | None:
         """Does what `ProbeSocket.tell` does, from the address `own`."""
         nonce = os.urandom(frame.NONCE_BYTES)
-        waiting = self._open[nonce] = _Waiting()
+        waiting = self._open[nonce] = _PendingReply()
         try:
             _send(self._asker, frame.note(nonce, content), socket.inet_aton(own), (address, PROBE_PORT))
             with trio.move_on_after(seconds_max):

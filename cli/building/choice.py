@@ -9,7 +9,7 @@ from proto.objects_pb2 import Image, ImageBuild
 
 
 @dataclass(frozen=True)
-class Known:
+class KnownImages:
     """Holds what the cluster has for one image name of an app."""
 
     named: Image | None  # the image that currently has the name
@@ -20,13 +20,13 @@ class Known:
 
 @dataclass(frozen=True)
 class Choice:
-    """Holds the chosen image. If there is none, it must be built, or may be pulled if `Known.named` is None."""
+    """Holds the chosen image. If there is none, it must be built, or may be pulled if `KnownImages.named` is None."""
 
     image: Image | None = None
     warning: str = ""
 
 
-def choose(name: str, known: Known, here: ImageBuild, may_build: Callable[[], bool], no_build: bool) -> Choice:
+def choose(name: str, known: KnownImages, here: ImageBuild, may_build: Callable[[], bool], no_build: bool) -> Choice:
     """Decides whether an existing image can be used, and which.
 
     `here` describes the local sources. `may_build` returns whether this machine has a builder. `no_build` means that

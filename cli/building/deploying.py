@@ -11,8 +11,8 @@ from typing import TextIO
 
 from cli import pulling
 from cli.building import builders
-from cli.building.choice import Choice, Known, choose, is_from_other_sources
-from cli.building.project import Wishes, build, describe_build, image_of, sections
+from cli.building.choice import Choice, KnownImages, choose, is_from_other_sources
+from cli.building.project import BuildFlags, build, describe_build, image_of, sections
 from cli.building.sources import options_fingerprint
 from cli.compose.model import Model
 from cli.connection import Cluster
@@ -26,7 +26,7 @@ from proto import control_pb2
 from proto.objects_pb2 import Image
 
 
-class When(enum.Enum):
+class BuildPolicy(enum.Enum):
     """Selects which images a deploy builds."""
 
     MISSING = "missing"  # what the cluster lacks
@@ -54,7 +54,7 @@ def provide_images(
     request: control_pb2.DeployAppRequest,
     cluster: Cluster,
     stream: TextIO,
-    when: When = When.MISSING,
+    when: BuildPolicy = BuildPolicy.MISSING,
     builder_name: str = "",
     pulls: bool = False,
 ) -> frozenset[str]:
@@ -72,19 +72,19 @@ def provide_images(
     own = {name for name in needs.images if not model.data["services"][name].get("image")}
     local = {needs.images[name] for name in own} | set(request.image_digests)
     wanted = [*needs.forced, *needs.missing, *needs.foreign]
-    builder = builders.find(operation, os.environ, builder_name) if wanted and when is not When.NEVER else None
+    builder = builders.find(operation, os.environ, builder_name) if wanted and when is not BuildPolicy.NEVER else None
     if builder is not None:
         pulled = [name for name in needs.missing if name not in own and pulled_from_registry(False, needs.images[name])]
-        wishes = Wishes(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
+        wishes = BuildFlags(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
         built = build(model, builder, [name for name in wanted if name not in pulled], cluster, stream, wishes, app)
         request.image_digests.update(built)
         return frozenset(local | set(built))
     if needs.foreign:
-        how = "deploy with --build" if when is When.NEVER else f"there is no builder here: {builders.INSTALL}"
+        how = "deploy with --build" if when is BuildPolicy.NEVER else f"there is no builder here: {builders.INSTALL}"
         image = needs.images[needs.foreign[0]]
         raise CommandFailed(operation, f"the cluster has the image {image} only from other sources than these; {how}")
-    lacking = needs.forced if when is When.ALWAYS else [name for name in wanted if name in own]
-    if when is When.NEVER:
+    lacking = needs.forced if when is BuildPolicy.ALWAYS else [name for name in wanted if name in own]
+    if when is BuildPolicy.NEVER:
         for image in sorted({needs.images[name] for name in lacking}):
             output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
     elif lacking:
@@ -95,7 +95,7 @@ def provide_images(
 
 def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
     """Adds to a plan request the images that `provide_images` would reuse, build or pull."""
-    needs = _needs(model, request, cluster, When.MISSING, "", False, lambda _: True)
+    needs = _needs(model, request, cluster, BuildPolicy.MISSING, "", False, lambda _: True)
     request.images_to_build.extend(needs.images[name] for name in (*needs.forced, *needs.missing, *needs.foreign))
 
 
@@ -127,7 +127,7 @@ def _needs(
     model: Model,
     request: control_pb2.DeployAppRequest,
     cluster: Cluster,
-    when: When,
+    when: BuildPolicy,
     named: str,
     pulls: bool,
     refresh: Callable[[str], bool],
@@ -139,14 +139,14 @@ def _needs(
     app = request.app
     needs = _Needs(built_images(model, request.app))
     operation = f"look for the images of {app.name}"
-    never = when is When.NEVER
+    never = when is BuildPolicy.NEVER
     may_build = cache(lambda: not never and builders.find(operation, os.environ, named) is not None)
-    holdings = cache(lambda: _Holdings(cluster, operation, app.name))
+    holdings = cache(lambda: _ClusterImages(cluster, operation, app.name))
     choices: dict[str, Choice] = {}
     for name, image in needs.images.items():
         section = model.data["services"][name]
         policy = str(section.get("pull_policy"))
-        if when is When.ALWAYS or (not never and policy == "build"):
+        if when is BuildPolicy.ALWAYS or (not never and policy == "build"):
             needs.forced.append(name)
             continue
         known = holdings().known(image)
@@ -167,7 +167,7 @@ def _needs(
     return needs
 
 
-class _Holdings:
+class _ClusterImages:
     """Reads the cluster's images, and the digests that an app runs."""
 
     def __init__(self, cluster: Cluster, operation: str, app: str) -> None:
@@ -182,7 +182,7 @@ class _Holdings:
             services = []
         self._services = [service for service in services if not service.removing and not service.spec.job.once]
 
-    def known(self, reference: str) -> Known:
+    def known(self, reference: str) -> KnownImages:
         names = whole_names(reference)
         repositories = {name.rpartition(":")[0] for name in names}
         # In the order in which the cluster looks a name up: the app's own, its tenant's, the shared ones.
@@ -199,7 +199,7 @@ class _Holdings:
             image for image in usable if image.meta.name in names or image.meta.name.partition("@")[0] in repositories
         ]
         named = next((image for image in usable if image.meta.name in names), None)
-        return Known(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
+        return KnownImages(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
 
     def _is_other_preview(self, app: str) -> bool:
         """Returns False for an app that is gone, or that the caller cannot see."""

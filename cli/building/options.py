@@ -30,7 +30,7 @@ class NotSupported(Exception):
 
 
 @dataclass(frozen=True)
-class Surroundings:
+class BuildReferences:
     """Holds the secrets and images that a `build` section can refer to.
 
     `secrets` maps names to ("src", file) or ("env", variable). `images` maps services to image names.
@@ -70,7 +70,7 @@ def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
         yield layout[1] if layout else value
 
 
-def options_of(builder: Builder, section: Mapping[str, Any], around: Surroundings) -> list[str]:
+def options_of(builder: Builder, section: Mapping[str, Any], around: BuildReferences) -> list[str]:
     """Returns the builder's options, without the image name and the context. Raises NotSupported."""
     options: list[str] = []
     for key, value in section.items():
@@ -96,7 +96,7 @@ def options_of(builder: Builder, section: Mapping[str, Any], around: Surrounding
     return options
 
 
-Write = Callable[[Any, Builder, Surroundings], list[str]]
+Write = Callable[[Any, Builder, BuildReferences], list[str]]
 
 
 def _each(flag: str, text: Callable[[str], str] = str) -> Write:
@@ -106,7 +106,7 @@ def _each(flag: str, text: Callable[[str], str] = str) -> Write:
 def _pairs(flag: str) -> Write:
     """Returns a writer of NAME=VALUE options. For a bare NAME, builders take the value from the environment."""
 
-    def write(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
+    def write(value: Any, _builder: Builder, _around: BuildReferences) -> list[str]:
         texts = (name if given is None else f"{name}={given}" for name, given in value.items())
         return [word for text in texts for word in (flag, text)]
 
@@ -125,11 +125,11 @@ def _equals(flag: str) -> Write:
     return lambda value, _builder, _around: [f"{flag}={value}"]
 
 
-def _network(value: Any, builder: Builder, _around: Surroundings) -> list[str]:
+def _network(value: Any, builder: Builder, _around: BuildReferences) -> list[str]:
     return [] if value == "default" and builder.kind in _CONTAINERS else ["--network", str(value)]
 
 
-def _ulimits(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
+def _ulimits(value: Any, _builder: Builder, _around: BuildReferences) -> list[str]:
     found = []
     for name, limit in value.items():
         text = f"{limit['soft']}:{limit['hard']}" if isinstance(limit, Mapping) else str(limit)
@@ -137,7 +137,7 @@ def _ulimits(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
     return found
 
 
-def _contexts(value: Any, builder: Builder, around: Surroundings) -> list[str]:
+def _contexts(value: Any, builder: Builder, around: BuildReferences) -> list[str]:
     found = []
     for name, context in value.items():
         text = str(context)
@@ -148,7 +148,7 @@ def _contexts(value: Any, builder: Builder, around: Surroundings) -> list[str]:
     return found
 
 
-def _secrets(value: Any, _builder: Builder, around: Surroundings) -> list[str]:
+def _secrets(value: Any, _builder: Builder, around: BuildReferences) -> list[str]:
     found = []
     for entry in value:
         source = entry["source"] if isinstance(entry, Mapping) else str(entry)
@@ -163,7 +163,7 @@ def _secrets(value: Any, _builder: Builder, around: Surroundings) -> list[str]:
 def _cache(flag: str) -> Write:
     """Returns a writer of cache options. Builders other than buildx support only registry caches."""
 
-    def write(value: Any, builder: Builder, _around: Surroundings) -> list[str]:
+    def write(value: Any, builder: Builder, _around: BuildReferences) -> list[str]:
         options = []
         for entry in map(str, value):
             settings = dict(part.partition("=")[::2] for part in entry.split(",")) if "=" in entry else {}

@@ -12,7 +12,7 @@ from cli.boundary import Forbidden
 from cli.building import images
 from cli.building.builders import Builder
 from cli.building.layer_cache import cache_options
-from cli.building.options import NotSupported, Surroundings, is_remote, local_paths, needed_services, options_of
+from cli.building.options import BuildReferences, NotSupported, is_remote, local_paths, needed_services, options_of
 from cli.building.sources import dockerfile_of, fingerprint, options_fingerprint
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
@@ -28,7 +28,7 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 
 
 @dataclass(frozen=True)
-class Wishes:
+class BuildFlags:
     """Holds the build options that come from the command line."""
 
     builder: str = ""
@@ -74,7 +74,7 @@ def build(
     services: Iterable[str],
     cluster: Cluster,
     stream: TextIO,
-    wishes: Wishes,
+    wishes: BuildFlags,
     app: str = "",
 ) -> dict[str, str]:
     """Builds the services' images, dependencies first, and loads them into the cluster.
@@ -83,7 +83,7 @@ def build(
     """
     build_sections = sections(model)
     names = {name: image_of(model, name, app) for name in model.data["services"]}
-    surroundings = Surroundings(_secrets(model), names)
+    surroundings = BuildReferences(_secrets(model), names)
     ordered = list(dict.fromkeys(_ordered(build_sections, services)))
     architectures = _architectures(cluster) if ordered else frozenset()
     orders: dict[str, images.Order] = {}

@@ -10,7 +10,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from proto.alerts_pb2 import (
     Alert,
     CreateSilenceRequest,
@@ -145,7 +145,7 @@ def _details(alert: Alert) -> str:
         ("Task", alert.task and f"{alert.task} ({alert.task_id})"),
         ("Log", f"\n{'':<10}".join(alert.log_lines)),
     )
-    return details_text(((label, harmless(text)) for label, text in rows if text), 10)
+    return details_text(((label, escape_controls(text)) for label, text in rows if text), 10)
 
 
 def _matched(silence: Silence) -> str:

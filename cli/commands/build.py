@@ -29,7 +29,7 @@ def build(options: argparse.Namespace) -> int:
     builder = builders.find(operation, os.environ, options.builder)
     if builder is None:
         raise CommandFailed(operation, f"no builder works here: {builders.INSTALL}")
-    build_options = project.Wishes(options.builder, options.no_cache, options.pull, options.build_arg)
+    build_options = project.BuildFlags(options.builder, options.no_cache, options.pull, options.build_arg)
     stream = sys.stderr if options.quiet else sys.stdout
     built = project.build(model, builder, services or sections, connect(options), stream, build_options)
     if options.quiet:

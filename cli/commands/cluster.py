@@ -17,7 +17,7 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
 from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.printing.regions import print_peers
 from cli.problems import problems_if_known, summaries
 from cli.progress.waiting import waiting
@@ -287,7 +287,7 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
     if options.output == "json":
         output.print_json({"cluster": None, "host": output.plain(host)})
     else:
-        print(harmless(host.message) or f"This host belongs to no cluster ({host.phase}).")
+        print(escape_controls(host.message) or f"This host belongs to no cluster ({host.phase}).")
         if not (host.auto_join or host.identity_lost):
             print("Create one with 'fairway init', or join one with 'fairway join'.")
     return EXIT_OK
@@ -367,7 +367,7 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
 
 def _print_outage(outage: control_pb2.Outage) -> None:
     rows = [("Running", ", ".join(outage.running_tasks) or "nothing")]
-    rows += [("Waiting", f"{each.name}: {harmless(each.reason)}") for each in outage.waiting_tasks]
+    rows += [("Waiting", f"{each.name}: {escape_controls(each.reason)}") for each in outage.waiting_tasks]
     if count := outage.needed_voter_count:
         some = f"{count} of " if count < len(outage.silent_voters) else ""
         rows.append(("To start", f"{some}{', '.join(outage.silent_voters)}, so that a majority of the voters answers"))

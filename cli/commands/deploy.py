@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TextIO
 
-from cli.building.deploying import When, built_images, plan_images, provide_images, warn_of_other_options
+from cli.building.deploying import BuildPolicy, built_images, plan_images, provide_images, warn_of_other_options
 from cli.compose.project import Project
 from cli.compose_files import NoFile, is_file_name, read_project
 from cli.connection import Cluster, connect, require_levels
@@ -25,7 +25,7 @@ from cli.outside_files import report_crossings
 from cli.ownership import confirm_take_over, from_elsewhere, removed
 from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from cli.targets import release_number
@@ -156,7 +156,7 @@ def prepare_images(
         planned.images_to_build.extend(built_images(project.model, request.app).values())
         ask_for_plan(cluster, f"deploy {name}", project, planned)
     built = provide_images(
-        project.model, request, cluster, stream, When(options.build), options.builder, options.pull == "always"
+        project.model, request, cluster, stream, BuildPolicy(options.build), options.builder, options.pull == "always"
     )
     services = request.app.services.values()
     pull_for(cluster, services, stream, policy=options.pull, leave_missing=leave_missing, built=built, app=name)
@@ -186,12 +186,12 @@ def ask_for_plan(
 
 def following_of(
     request: control_pb2.DeployAppRequest, reply: control_pb2.DeployAppReply, settle_ms: int | None
-) -> Following:
+) -> FollowedRollout:
     name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
     # The release's verdict may not answer a caller that deploys only some services or sets its own settle time.
     uses_verdict = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
-    return Following(
+    return FollowedRollout(
         f"deploy {name}",
         control_pb2.ListTasksRequest(app=name, all=True),
         reply.revision,
@@ -296,7 +296,7 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
     request.force_recreate = getattr(options, "force_recreate", False)
     request.renew_anonymous_volumes = getattr(options, "renew_anon_volumes", False)
     if options.from_release is not None:
-        if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == When.ALWAYS.value:
+        if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == BuildPolicy.ALWAYS.value:
             message = "it takes the images as they are, so it cannot be combined with --build or --pull always"
             raise CommandFailed("--from-release", message, EXIT_USAGE)
         app, colon, number = options.from_release.partition(":")

@@ -13,7 +13,7 @@ from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.progress.streams import follow
 from proto import control_pb2, objects_pb2
 
@@ -64,5 +64,5 @@ def render(event: objects_pb2.Event, colour: bool) -> str:
     what = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
     what += f" by {event.actor}" if event.actor else ""
     text = f"{humanize.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
-    text = harmless(text).replace("\n", "\\n")  # a newline would let a message forge another event
+    text = escape_controls(text).replace("\n", "\\n")  # a newline would let a message forge another event
     return output.paint(text, "yellow", colour) if event.warning else text

@@ -12,7 +12,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.progress.live import Live
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 
@@ -46,7 +46,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
         by_app.setdefault(app, set()).add(service)
     for app, names in by_app.items():
         tasks = control_pb2.ListTasksRequest(app=app, all=True)
-        following = Following(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
+        following = FollowedRollout(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
         live = Live(sys.stderr if options.output == "json" else sys.stdout)
         if (code := following.follow(cluster, timeout_ms, live, f"Updated {app}")) != EXIT_OK:
             return code

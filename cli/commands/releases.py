@@ -14,7 +14,7 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.ownership import removed
 from cli.printing import humanize, output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
 from cli.progress.releases import follow_rollback, list_releases
 from cli.targets import or_app_here, release_number
@@ -120,4 +120,4 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
         when = f"in {humanize.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
         rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
     rows += [*(("Services", line) for line in describe_running(listing)), *(("URL", url) for url in listing.urls)]
-    return [(label, harmless(text)) for label, text in rows]
+    return [(label, escape_controls(text)) for label, text in rows]

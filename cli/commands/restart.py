@@ -19,7 +19,7 @@ from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TASKS_FAILED, E
 from cli.printing import output
 from cli.printing.jobs import is_job
 from cli.progress.live import Live
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from cli.progress.tasks import watch_tasks
 from cli.progress.waiting import waiting
 from cli.questions import agrees, has_terminal
@@ -161,7 +161,7 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     if not reply.task_name:
         names = frozenset({service.meta.name})
-        following = Following(operation, tasks, reply.revision, names, names)
+        following = FollowedRollout(operation, tasks, reply.revision, names, names)
         return following.follow(cluster, timeout_ms, live, f"Restarted {service.app}/{service.meta.name}")
     started = time.monotonic()
     with waiting(cluster, operation, timeout_ms, f"The restart continues; see: fairway ps {service.app}") as wait:

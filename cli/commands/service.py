@@ -14,7 +14,7 @@ from cli.printing import humanize, output
 from cli.printing.jobs import is_job
 from cli.printing.services import format_desired_count, format_port, format_rollout
 from cli.progress.live import Live
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from cli.progress.stages import ended, reason
 from cli.targets import full_name, list_services, one_service, resolve
 from proto import control_pb2, objects_pb2
@@ -145,7 +145,7 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
         return EXIT_OK
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     going_back = request.action in (_Request.ROLL_BACK, _Request.ABORT)
-    following = Following(
+    following = FollowedRollout(
         operation, tasks, reply.revision, frozenset() if going_back else {service.meta.name}, {service.meta.name}
     )
     return following.follow(

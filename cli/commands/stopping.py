@@ -11,7 +11,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.progress.live import Live
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from cli.targets import chosen_app, deployed_app_here, list_apps, one_service, resolve_all
 from proto.control_pb2 import ListTasksRequest, ServicesRequest
 from proto.objects_pb2 import Service
@@ -95,7 +95,7 @@ def follow_change(
     if options.detach:
         return EXIT_OK
     tasks = ListTasksRequest(app=app, all=True)
-    following = Following(
+    following = FollowedRollout(
         f"{verb} {app}", tasks, revision, services=names, unproven=names, only_services=True, stops=stops
     )
     return following.follow(cluster, option_duration_ms("--timeout", options.timeout), Live(stream), done)

@@ -9,7 +9,7 @@ from cli import questions
 from cli.connection import Cluster, connect
 from cli.failure import CommandFailed
 from cli.printing import output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.transport.call_errors import is_unimplemented
 from proto.permissions_pb2 import MakeStrictReply, MakeStrictRequest
 
@@ -50,4 +50,6 @@ def _listing(reply: MakeStrictReply) -> str:
         "From then on:": reply.from_then_on,
         "Stays open:": reply.still_open,
     }
-    return "\n".join("\n  ".join([heading, *map(harmless, lines)]) for heading, lines in sections.items() if lines)
+    return "\n".join(
+        "\n  ".join([heading, *map(escape_controls, lines)]) for heading, lines in sections.items() if lines
+    )

@@ -20,7 +20,7 @@ from cli import system
 from cli.connection import Cluster
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.pulling import pull
 from cli.shipping.own_wheel import ROOT
 from proto import control_pb2, doctor_pb2
@@ -188,7 +188,7 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
     lines += ["", *(f"{'FAILED' if result.problem else 'ok':<7} {result.step}" for result in trial.results)]
     lines += [f"\n{result.step}:\n{result.problem}" for result in trial.results if result.problem]
     lines += ["", "fairway host check:", *findings] if findings else []
-    text = "\n".join(harmless(line) for block in lines for line in block.split("\n"))
+    text = "\n".join(escape_controls(line) for block in lines for line in block.split("\n"))
     output.print_result(options, {"host": facts, "steps": [*map(asdict, trial.results)], "findings": findings}, text)
     broken = any(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in checked.findings)
     return EXIT_FOUND_BROKEN if broken or any(result.problem for result in trial.results) else EXIT_OK

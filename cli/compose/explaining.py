@@ -19,13 +19,13 @@ _IMPLIED: tuple[Any, ...] = (None, {}, [], {"default": None})  # defaults that l
 
 
 @dataclass(frozen=True)
-class Explained:
+class KeyExplanation:
     place: Place
     key: str
     meaning: str
 
 
-def explained(model: Model) -> list[Explained]:
+def explained(model: Model) -> list[KeyExplanation]:
     """Explains every key written in the files, in line order."""
     found = []
     for kind, table in _TABLES.items():
@@ -33,7 +33,7 @@ def explained(model: Model) -> list[Explained]:
         for name, part in model.data.get(kind, {}).items():
             path = (kind, name)
             found += [
-                Explained(model.place(key_path), spelled(key_path), meaning)
+                KeyExplanation(model.place(key_path), spelled(key_path), meaning)
                 for key_path, meaning in _meanings(part, path, "", known, table)
                 if model.place(key_path) != model.place(path)  # an implied key has its parent's location
             ]

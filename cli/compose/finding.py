@@ -20,7 +20,7 @@ _TRUE = frozenset({"1", "t", "T", "true", "True", "TRUE"})
 
 
 @dataclass(frozen=True)
-class Found:
+class FoundFiles:
     """Holds the search result. `paths` are as given or found, and may be empty. `folder` is absolute."""
 
     paths: Sequence[str]
@@ -34,7 +34,7 @@ def find(
     env_files: Sequence[str],
     project_directory: str,
     findings: Findings,
-) -> Found:
+) -> FoundFiles:
     """Finds the project's Compose files and reads its env files.
 
     Explicit paths take precedence, then COMPOSE_FILE, then the default names in this folder or a parent. Raises OSError
@@ -75,7 +75,7 @@ def find(
         read(folder)
     for file in () if chosen else paths:
         findings.may_read(file, Place(file.removeprefix(here + "/"), 0), ())
-    return Found(paths, folder, variables)
+    return FoundFiles(paths, folder, variables)
 
 
 def region_overrides(paths: Sequence[str], region: str, here: str, findings: Findings) -> list[str]:

@@ -24,7 +24,7 @@ from cli.compose.shapes import (
     FilePath,
     HealthTest,
     Listed,
-    Named,
+    NamedMapping,
     Pairs,
     Record,
     Text,
@@ -67,7 +67,7 @@ def _one_of(*choices: str) -> Text:
 PAIRS = Pairs()
 ENVIRONMENT = Pairs(missing=None)
 _COMMAND = Command()
-_ULIMITS = Named(Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=under("single"), replaces=True))
+_ULIMITS = NamedMapping(Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=under("single"), replaces=True))
 _CONTEXT = FilePath(remote=is_elsewhere)
 _FILE = FilePath()
 _MODE = Converted(file_mode)
@@ -223,7 +223,7 @@ SERVICE = Record(
         "configs": _file_mounts(""),
         "container_name": TEXT,
         "credential_spec": Record({"config": TEXT, "file": TEXT, "registry": TEXT}),
-        "depends_on": Named(
+        "depends_on": NamedMapping(
             Record({"condition": _CONDITIONS, "restart": FLAG, "required": FLAG_SET}, always={"required": True}),
             listed=_started,
         ),
@@ -276,9 +276,9 @@ SERVICE = Record(
         "memswap_limit": SIZE,
         "mem_swappiness": SIZE,
         "mac_address": TEXT,
-        "models": Named(Record({"endpoint_var": TEXT, "model_var": TEXT}), listed=_nothing),
+        "models": NamedMapping(Record({"endpoint_var": TEXT, "model_var": TEXT}), listed=_nothing),
         "network_mode": TEXT,
-        "networks": Named(
+        "networks": NamedMapping(
             Record(
                 {
                     "aliases": TEXTS,
@@ -410,12 +410,12 @@ PROJECT = Record(
         "version": ANYTHING,
         "name": TEXT,
         "include": Listed(_INCLUDE),
-        "services": Named(SERVICE),
-        "networks": Named(_NETWORK),
-        "volumes": Named(_VOLUME),
-        "secrets": Named(_CONFIG),
-        "configs": Named(_CONFIG),
-        "models": Named(_MODEL),
+        "services": NamedMapping(SERVICE),
+        "networks": NamedMapping(_NETWORK),
+        "volumes": NamedMapping(_VOLUME),
+        "secrets": NamedMapping(_CONFIG),
+        "configs": NamedMapping(_CONFIG),
+        "models": NamedMapping(_MODEL),
         "x-fairway": Extension(),
     }
 )

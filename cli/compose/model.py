@@ -132,7 +132,7 @@ def parse(
         files.append(File(file, joined(str(folder), file), yaml_tree.documents(text, file)))
     except yaml_tree.YamlRefused as error:
         findings.refuse(error.place, (), str(error))
-    return _model(files, finding.Found([file], str(folder), variables), choices, loader)
+    return _model(files, finding.FoundFiles([file], str(folder), variables), choices, loader)
 
 
 def _loader(here: str, environment: Mapping[str, str], choices: Choices, findings: Findings) -> Loader:
@@ -140,7 +140,7 @@ def _loader(here: str, environment: Mapping[str, str], choices: Choices, finding
     return Loader(findings, here, home, choices.keeps_variables)
 
 
-def _model(files: Sequence[File], found: finding.Found, choices: Choices, loader: Loader) -> Model:
+def _model(files: Sequence[File], found: finding.FoundFiles, choices: Choices, loader: Loader) -> Model:
     findings = loader.findings
     findings.raise_any()
     name, named = _name(files, found, choices, findings)
@@ -165,7 +165,7 @@ def _model(files: Sequence[File], found: finding.Found, choices: Choices, loader
     return Model(name, named, found.folder, read, variables, profiles, hidden, warnings, values, tree, findings)
 
 
-def _file(path: str, found: finding.Found, loader: Loader) -> File | None:
+def _file(path: str, found: finding.FoundFiles, loader: Loader) -> File | None:
     if path != finding.STANDARD_INPUT:
         return loader.file(joined(loader.here, path), loader.called(path))
     place = f"{found.folder}/{finding.STANDARD_INPUT}"
@@ -184,7 +184,7 @@ def normalised(name: str) -> str:
     return re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
 
 
-def _name(files: Sequence[File], found: finding.Found, choices: Choices, findings: Findings) -> tuple[str, bool]:
+def _name(files: Sequence[File], found: finding.FoundFiles, choices: Choices, findings: Findings) -> tuple[str, bool]:
     """Returns the project's name, and whether it was set explicitly."""
     given = (("--name", choices.name), ("COMPOSE_PROJECT_NAME", found.variables.get("COMPOSE_PROJECT_NAME", "")))
     for source, name in given:

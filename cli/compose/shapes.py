@@ -389,7 +389,7 @@ class Record(Shape):
 
 
 @dataclass(frozen=True)
-class Named(Shape):
+class NamedMapping(Shape):
     """Parses a mapping with user-chosen names as keys. `listed` supplies the value of a name given in list form."""
 
     each: Shape

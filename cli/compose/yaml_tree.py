@@ -77,7 +77,7 @@ def _is_tab_indented(text: str, number: int) -> bool:
 
 
 @dataclass(slots=True)
-class _Built:
+class _ParsedNode:
     """Holds a parsed node with its tag and its height, which is 1 for a scalar."""
 
     node: Node
@@ -91,7 +91,7 @@ class _Builder:
         self._events: Iterator[Any] = iter(YAML(typ="safe", pure=True).parse(text))
         self._file = file
         self._size = Size()
-        self._anchors: dict[str, tuple[_Built, Size] | None] = {}  # None while the anchored node is being parsed
+        self._anchors: dict[str, tuple[_ParsedNode, Size] | None] = {}  # None while the anchored node is being parsed
 
     def documents(self) -> Iterator[Document]:
         count = 0
@@ -109,7 +109,7 @@ class _Builder:
     def _place(self, event: Any) -> Place:
         return Place(self._file, event.start_mark.line + 1, event.start_mark.column + 1)
 
-    def _build(self, event: Any, depth: int) -> _Built:
+    def _build(self, event: Any, depth: int) -> _ParsedNode:
         place = self._place(event)
         if isinstance(event, AliasEvent):
             return self._alias(event, depth, place)
@@ -121,7 +121,7 @@ class _Builder:
             self._anchors[event.anchor] = None
         tag = str(event.tag or "")
         if isinstance(event, ScalarEvent):
-            built = _Built(self._scalar(event, tag, place), 1, tag)
+            built = _ParsedNode(self._scalar(event, tag, place), 1, tag)
         elif isinstance(event, MappingStartEvent):
             built = self._mapping(depth, place, tag)
         else:
@@ -137,7 +137,7 @@ class _Builder:
         if excess := self._size.excess:
             raise YamlRefused(place, f"the file has {excess}, with all that aliases repeat")
 
-    def _alias(self, event: Any, depth: int, place: Place) -> _Built:
+    def _alias(self, event: Any, depth: int, place: Place) -> _ParsedNode:
         if event.anchor not in self._anchors:
             raise YamlRefused(place, f"the alias *{event.anchor} has no anchor &{event.anchor} above it")
         if (anchored := self._anchors[event.anchor]) is None:
@@ -161,9 +161,9 @@ class _Builder:
             raise YamlRefused(place, str(error)) from error
         return Node(value, place, text)
 
-    def _sequence(self, depth: int, place: Place, tag: str) -> _Built:
+    def _sequence(self, depth: int, place: Place, tag: str) -> _ParsedNode:
         items: list[Node] = []
-        built = _Built(Node(items, place), 1, tag)
+        built = _ParsedNode(Node(items, place), 1, tag)
         while not isinstance(event := next(self._events), SequenceEndEvent):
             item = self._build(event, depth + 1)
             built.marks += [(len(items), *path) for path in item.marks]
@@ -172,9 +172,9 @@ class _Builder:
                 items.append(item.node)
         return built
 
-    def _mapping(self, depth: int, place: Place, tag: str) -> _Built:
-        own: dict[str, _Built] = {}
-        merged: dict[str, _Built] = {}
+    def _mapping(self, depth: int, place: Place, tag: str) -> _ParsedNode:
+        own: dict[str, _ParsedNode] = {}
+        merged: dict[str, _ParsedNode] = {}
         keys: dict[str, Place] = {}
         while not isinstance(event := next(self._events), MappingEndEvent):
             at = self._place(event)
@@ -195,7 +195,7 @@ class _Builder:
                 node = entry.node
                 # A value gets its key's location, even if it is an alias. Its children keep their own.
                 found[key] = Node(node.value, keys[key], node.text) if key in keys else node
-        return _Built(
+        return _ParsedNode(
             Node(found, place),
             1 + max((entry.height for entry in entries.values()), default=0),
             tag,
@@ -215,7 +215,7 @@ class _Builder:
         except ValueError as error:
             raise YamlRefused(place, str(error)) from error
 
-    def _merge(self, value: _Built, place: Place, merged: dict[str, _Built]) -> None:
+    def _merge(self, value: _ParsedNode, place: Place, merged: dict[str, _ParsedNode]) -> None:
         sources = value.node.value if value.node.is_list else [value.node]
         for source in sources:
             if not source.is_mapping:
@@ -223,4 +223,4 @@ class _Builder:
             for key, node in source.value.items():
                 if key not in merged:
                     marks = [path[1:] for path in value.marks if path[:1] == (key,)]
-                    merged[key] = _Built(node, value.height, "", marks)
+                    merged[key] = _ParsedNode(node, value.height, "", marks)

@@ -79,7 +79,7 @@ class _Reading:
     def __init__(self, host: Host, digests: bool) -> None:
         self._host = host
         self._digests = digests
-        self._place = mounts.Place(host.name, True, host.files_here)
+        self._place = mounts.DataHost(host.name, True, host.files_here)
         self._network_by_name = {network["Name"]: network for network in host.networks}
         self._drivers = volumes.drivers(host.volumes)
         self._volumes = Parts()

@@ -27,7 +27,7 @@ _VAGUE = frozenset({"data", "_data", "config", "conf", "db", "files", "storage",
 
 
 @dataclass(frozen=True)
-class Place:
+class DataHost:
     """Identifies the host that has the data, and wraps commands to run there."""
 
     host: str
@@ -50,7 +50,7 @@ class Place:
 Archive = Callable[[str], str]  # wraps a tar command so that it runs once the folder is no longer in use
 
 
-def bind(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: Place, archive: Archive) -> None:
+def bind(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: DataHost, archive: Archive) -> None:
     """Converts a bind mount, given as (source, target, read-only), and adds it to the service."""
     source, target, read_only = mount
     if source.rstrip("/") in DOCKER_SOCKETS:
@@ -81,7 +81,7 @@ def allow(app: App, what: str) -> None:
     app.prepare("Permissions on the hosts", f"fairway allow {what}")
 
 
-def _file(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: Place) -> None:
+def _file(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: DataHost) -> None:
     source, target, read_only = mount
     name = posixpath.basename(source)
     key = name_of(name.partition(".")[0] or name)
@@ -107,7 +107,7 @@ def _free(app: App, key: str) -> str:
     return found
 
 
-def _volume_for(app: App, service: str, source: str, place: Place) -> str:
+def _volume_for(app: App, service: str, source: str, place: DataHost) -> str:
     """Returns the volume name for a folder. The same folder on the same host always gets the same name."""
     if found := app.folders.get(f"{place.host}:{source}"):
         return found

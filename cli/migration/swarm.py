@@ -162,14 +162,14 @@ class _Reading:
         if any((container.get("Privileges") or {}).values()):
             app.note(f"{key} has SELinux or Windows credential settings, which Fairway does not support.")
 
-    def _place(self, service: Part) -> tuple[mounts.Place, list[str]]:
+    def _place(self, service: Part) -> tuple[mounts.DataHost, list[str]]:
         """Returns the host of the first running task, and the names of the service's other hosts."""
         tasks = [task for task in self._swarm.tasks if task["ServiceID"] == service["ID"] and task.get("NodeID")]
         tasks.sort(key=lambda task: (task["Status"]["State"] != "running", task.get("Slot", 0), task["NodeID"]))
         running = [task for task in tasks if task["Status"]["State"] == "running"] or tasks[:1]
         nodes = list(dict.fromkeys(task["NodeID"] for task in running)) or [self._here]
         names = [self._hosts.get(node, node) for node in nodes]
-        return mounts.Place(names[0], nodes[0] == self._here, readable=False), names[1:]
+        return mounts.DataHost(names[0], nodes[0] == self._here, readable=False), names[1:]
 
     def _mounts(self, app: App, key: str, part: Part, service: Part) -> None:
         place, others = self._place(service)
@@ -212,7 +212,7 @@ class _Reading:
         app: App,
         names: tuple[str, str, str],
         driver: tuple[str, Mapping[str, str]],
-        place: mounts.Place,
+        place: mounts.DataHost,
         others: list[str],
         everywhere: bool,
     ) -> None:
@@ -303,7 +303,7 @@ class _Reading:
             return
         place, _ = self._place(service)
         if tagged in self._local_images:
-            place = mounts.Place(self._swarm.info["Name"], True)
+            place = mounts.DataHost(self._swarm.info["Name"], True)
         app.prepare("Images that no registry has", f"{place.run(f'docker save {image}')} | fairway image load -")
 
     def _course(self, app: App, spec: Part) -> None:

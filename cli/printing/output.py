@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize
 from cli.printing.hints import with_tenant
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from proto.formats.fields import is_map
 from proto.rules.metadata import ALL_TENANTS
 
@@ -47,7 +47,7 @@ def table(headings: Sequence[str], rows: Iterable[Sequence[str]], width_columns:
 
 
 def _one_line(cell: str) -> str:
-    return harmless(" ".join(cell.split()) if "\n" in cell else cell)
+    return escape_controls(" ".join(cell.split()) if "\n" in cell else cell)
 
 
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
@@ -184,4 +184,4 @@ def write_all(descriptor: int, data: bytes) -> None:
 
 def warn(text: str) -> None:
     sys.stdout.flush()
-    print(paint(f"warning: {harmless(with_tenant(text))}", "yellow", colours(sys.stderr)), file=sys.stderr)
+    print(paint(f"warning: {escape_controls(with_tenant(text))}", "yellow", colours(sys.stderr)), file=sys.stderr)

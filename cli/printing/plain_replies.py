@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from proto.formats.fields import is_map
 
 M = TypeVar("M")
@@ -27,7 +27,7 @@ def _clean(message: Message) -> None:
         if is_map(field):
             for key in list(value):
                 if isinstance(value[key], str):
-                    value[key] = harmless(value[key])
+                    value[key] = escape_controls(value[key])
                 elif isinstance(value[key], Message):
                     _clean(value[key])
         elif field.message_type is not None:
@@ -35,6 +35,6 @@ def _clean(message: Message) -> None:
                 _clean(item)
         elif field.type == field.TYPE_STRING:
             if field.is_repeated:
-                value[:] = [harmless(item) for item in value]
+                value[:] = [escape_controls(item) for item in value]
             else:
-                setattr(message, field.name, harmless(value))
+                setattr(message, field.name, escape_controls(value))

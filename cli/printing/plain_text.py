@@ -16,7 +16,7 @@ _ANY = re.compile(_STEERING)
 _OWN_OR_ANY = re.compile(rf"(\x1b\[[0-9]{{1,2}}m|\x1b\[[0-9]+A\r\x1b\[J)|{_STEERING}")
 
 
-def harmless(text: str) -> str:
+def escape_controls(text: str) -> str:
     """Replaces each control character with a visible escape, such as "\\x1b"."""
     return _ANY.sub(_written, text)
 
@@ -25,7 +25,7 @@ def _written(match: re.Match[str]) -> str:
     return match[0].encode("unicode_escape").decode()
 
 
-class _Harmless:
+class _EscapingStream:
     """Wraps a text stream and escapes all control sequences except Fairway's own. Binary writes are not filtered."""
 
     def __init__(self, stream: TextIO) -> None:
@@ -40,10 +40,10 @@ class _Harmless:
 
 
 @contextlib.contextmanager
-def harmless_streams() -> Iterator[None]:
+def escaped_streams() -> Iterator[None]:
     """Escapes control characters on standard output and standard error within the block."""
     before = sys.stdout, sys.stderr
-    sys.stdout, sys.stderr = (cast(TextIO, _Harmless(stream)) for stream in before)
+    sys.stdout, sys.stderr = (cast(TextIO, _EscapingStream(stream)) for stream in before)
     try:
         yield
     finally:

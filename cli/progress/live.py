@@ -8,20 +8,20 @@ from collections.abc import Iterable
 from typing import TextIO
 
 from cli.printing import output
-from cli.progress.news import News
+from cli.progress.news import ProgressLog
 from cli.progress.stages import Progress, render
 
 LOOK_AGAIN_S = 5.0  # refresh this often even without changes, so that a long wait is reported
 
 
 class Live:
-    """Writes progress to `stream`, redrawing it in place on a terminal. See `News` for `gone`."""
+    """Writes progress to `stream`, redrawing it in place on a terminal. See `ProgressLog` for `gone`."""
 
     def __init__(self, stream: TextIO, gone: str = "gone") -> None:
         self.stream = stream
         self._redraws = stream.isatty()
         self._colour = output.colours(stream)
-        self._news = News(gone)
+        self._news = ProgressLog(gone)
         self._began_s = time.monotonic()
         self._drawn: list[str] = []
 

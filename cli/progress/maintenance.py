@@ -10,7 +10,7 @@ from typing import TextIO
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.printing import humanize, output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.progress.live import Live
 from cli.progress.waiting import Wait
 from proto import control_pb2
@@ -61,7 +61,7 @@ class Outputs:
             self._offsets[host.node_id] = self._offsets.get(host.node_id, 0) + len(whole or data)
             for line in (whole or data).removesuffix(b"\n").split(b"\n"):
                 shown = line.rstrip(b"\r").rpartition(b"\r")[2]  # dpkg overwrites its progress
-                yield f"{host.name} | {harmless(shown.decode(errors='replace'))}"
+                yield f"{host.name} | {escape_controls(shown.decode(errors='replace'))}"
         if not running:
             self._complete[host.node_id] = host
 

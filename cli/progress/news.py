@@ -12,7 +12,7 @@ _SUFFIXES = {"failed": " (failed)", "back": " (rolled back)", "paused": " (pause
 
 
 @dataclass(frozen=True)
-class _Said:
+class _LastReport:
     line: Line | None  # None if this wait has not been reported yet
     at_s: float
 
@@ -21,12 +21,12 @@ def _waiting(line: Line) -> str:
     return "; ".join([f"{line.name}: waiting, {line.text}", *line.reasons])
 
 
-class News:
+class ProgressLog:
     """Turns changes in progress into log lines. `gone` is the text for an entry that has disappeared."""
 
     def __init__(self, gone: str = "gone") -> None:
         self._gone = gone
-        self._said: dict[str, _Said] = {}
+        self._said: dict[str, _LastReport] = {}
         self._last = Progress(())
 
     def unsaid(self) -> list[str]:
@@ -44,15 +44,15 @@ class News:
         self._said = {}
         self._last = progress
         for line in progress.lines:
-            reported = before.get(line.name, _Said(None, elapsed_s))
+            reported = before.get(line.name, _LastReport(None, elapsed_s))
             if line.mark != "going":
                 if reported.line is None or (reported.line.mark, reported.line.text) != (line.mark, line.text):
                     messages.append(f"{line.name}: {line.text}{_SUFFIXES.get(line.mark, '')}")
-                reported = _Said(line, elapsed_s)
+                reported = _LastReport(line, elapsed_s)
             elif reported.line is not None and reported.line.mark != "going":
-                reported = _Said(None, elapsed_s)
+                reported = _LastReport(None, elapsed_s)
             elif elapsed_s - reported.at_s >= (UNCHANGED_WAIT_S if line == reported.line else LONG_WAIT_S):
                 messages.append(_waiting(line))
-                reported = _Said(line, elapsed_s)
+                reported = _LastReport(line, elapsed_s)
             self._said[line.name] = reported
         return messages

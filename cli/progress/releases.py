@@ -18,10 +18,10 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.printing import output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.printing.releases import describe_running, rollback_notes
 from cli.progress.live import Live
-from cli.progress.rollouts import Following, ServicesFailed
+from cli.progress.rollouts import FollowedRollout, ServicesFailed
 from cli.progress.waiting import Wait
 from proto import control_pb2
 from proto.releases_pb2 import ListReleasesReply, ListReleasesRequest, Release, RollBackAppRequest
@@ -36,14 +36,14 @@ def list_releases(cluster: Cluster, app: str) -> ListReleasesReply:
 
 def follow_deploy(
     cluster: Cluster,
-    following: Following,
+    following: FollowedRollout,
     reply: control_pb2.DeployAppReply,
     timeout_ms: int,
     stream: TextIO,
     done: str,
     rolls_back: bool,
 ) -> int:
-    """Waits for a deploy with `Following.follow`, and then prints the app's URLs.
+    """Waits for a deploy with `FollowedRollout.follow`, and then prints the app's URLs.
 
     `rolls_back` means that the app has `on_failure: rollback`, so the deploy is done only when the cluster has declared
     the release successful or failed.
@@ -83,16 +83,16 @@ def follow_deploy(
         raise _with_versions(failure, listing, number) from None
     if code == EXIT_OK:
         for url in reply.urls:
-            print(f"  {harmless(url)}", file=stream)
+            print(f"  {escape_controls(url)}", file=stream)
     return code
 
 
 def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout_ms: int, stream: TextIO) -> int:
-    """Waits for a rollback with `Following.follow`."""
+    """Waits for a rollback with `FollowedRollout.follow`."""
     app = reply.app.meta.name
     tasks = control_pb2.ListTasksRequest(app=app, all=True)
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    following = Following(
+    following = FollowedRollout(
         f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation, verdict=reply.verdict
     )
     return following.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
@@ -104,7 +104,7 @@ def _failed_before(failure: CommandFailed, release: Release) -> bool:
     return is_elsewhere and release.state != Release.STATE_FAILED
 
 
-def _wait_judged(wait: Wait, following: Following, number: int) -> None:
+def _wait_judged(wait: Wait, following: FollowedRollout, number: int) -> None:
     """Waits for the leader's verdict on the release. Raises CommandFailed unless it succeeded."""
     app = following.request.app
     for listing in wait.poll(lambda: list_releases(wait.cluster, app)):
@@ -112,7 +112,7 @@ def _wait_judged(wait: Wait, following: Following, number: int) -> None:
         if ours.state == Release.STATE_DONE:
             return
         if ours.state == Release.STATE_FAILED:
-            raise CommandFailed(following.operation, harmless(ours.message), EXIT_TASKS_FAILED)
+            raise CommandFailed(following.operation, escape_controls(ours.message), EXIT_TASKS_FAILED)
         if ours.state != Release.STATE_GOING:
             raise CommandFailed(following.operation, f"{app} was changed in the meantime", EXIT_OVERTAKEN)
 

@@ -19,11 +19,11 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.printing import output
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.problems import problems_if_known, warn_of_causes
 from cli.progress.live import LOOK_AGAIN_S, Live
 from cli.progress.serving import check_serving
-from cli.progress.settling import Settling
+from cli.progress.settling import SettleTimer
 from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.verdict import Verdict
@@ -49,7 +49,7 @@ class ServicesFailed(CommandFailed):
 
 
 @dataclass(frozen=True)
-class Following:
+class FollowedRollout:
     """Describes a rollout to wait for.
 
     `request` lists its tasks. Listings older than the store's `revision` are ignored. If a service in `changed` is
@@ -100,7 +100,7 @@ class Following:
         Returns "", or a remark if the release has succeeded but the wait ended early.
         """
         unsettled = {*self.changed, *self.unproven}  # services recovering from earlier failures are added below
-        settling = Settling(unsettled, self.settle_s)
+        settling = SettleTimer(unsettled, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
         settles_s: float | None = None  # when to check again, once all tasks are ready
         earlier: set[str] | None = None
@@ -144,7 +144,7 @@ class Following:
                     if verdict.has_failed and reply.revision >= verdict.revision and not _goes_back(progress, reply):
                         if any(line.mark in _FAILING for line in progress.lines):
                             raise self._failure(cluster, failures, progress, reply)
-                        raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED)
+                        raise CommandFailed(self.operation, escape_controls(verdict.release.message), EXIT_TASKS_FAILED)
                     if self.stops and progress.done:
                         return ""
                     if is_settled and not verdict.allows_success:
@@ -178,7 +178,9 @@ class Following:
         except CommandFailed as failure:
             verdict.poll(now=True)
             if verdict.has_failed and failure.exit_code == EXIT_OVERTAKEN:
-                raise CommandFailed(self.operation, harmless(verdict.release.message), EXIT_TASKS_FAILED) from None
+                raise CommandFailed(
+                    self.operation, escape_controls(verdict.release.message), EXIT_TASKS_FAILED
+                ) from None
             if not (verdict.has_worked and any(service.deployed > self.generation for service in reply.services)):
                 raise
             return True
@@ -222,7 +224,7 @@ class Following:
         """Raises CommandFailed if the app cannot be served. Asks the leader, since a listing's faults may be stale."""
         reply = check_serving(cluster, self.request.app)
         if reply.state == CheckServingReply.STATE_FAILED:
-            raise CommandFailed(self.operation, harmless("; ".join(reply.errors)), EXIT_TASKS_FAILED)
+            raise CommandFailed(self.operation, escape_controls("; ".join(reply.errors)), EXIT_TASKS_FAILED)
         return reply
 
     def _serving_line(self, cluster: Cluster) -> Line:
@@ -399,7 +401,7 @@ def _last_lines(cluster: Cluster, task: objects_pb2.Task) -> list[str]:
 def _shown(line: host_pb2.LogLine) -> str:
     """Returns a log line, truncated and with control characters escaped."""
     text = line.text[:LINE_BYTES_MAX].decode(errors="replace").expandtabs()
-    return harmless(text.rstrip("\r"))
+    return escape_controls(text.rstrip("\r"))
 
 
 def _succeeded(status: objects_pb2.TaskStatus) -> bool:

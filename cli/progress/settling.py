@@ -10,7 +10,7 @@ from proto.rules.deploy_outcome import settle_s
 STABLE_S = 60.0  # a task that restarted during the wait is shown as unstable this long, unless the deploy ends first
 
 
-class Settling:
+class SettleTimer:
     """Tracks how long the tasks of `services` have been ready. `settle_s` overrides the time that they need."""
 
     def __init__(self, services: Container[str], settle_s: float | None = None) -> None:

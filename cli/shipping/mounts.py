@@ -16,7 +16,7 @@ from cli.shipping.names import volume_name
 from cli.shipping.packing import (
     CannotPack,
     NotReadable,
-    Packed,
+    PackedFiles,
     TooLarge,
     pack,
     pack_empty_file,
@@ -53,16 +53,16 @@ class LocalMount:
 
 
 @dataclass
-class Settled:
+class ResolvedMounts:
     """Holds the uploads and messages for mounts that are already resolved in the AppSpec. Use it in a `with`."""
 
-    uploads: dict[str, Packed] = field(default_factory=dict)  # digest -> files that the cluster must have
-    seeds: dict[str, Packed] = field(default_factory=dict)  # volume -> its initial files
+    uploads: dict[str, PackedFiles] = field(default_factory=dict)  # digest -> files that the cluster must have
+    seeds: dict[str, PackedFiles] = field(default_factory=dict)  # volume -> its initial files
     lines: list[str] = field(default_factory=list)  # a description of each mount, for the user
     warnings: list[str] = field(default_factory=list)
-    packed: list[Packed] = field(default_factory=list)  # all that must be closed
+    packed: list[PackedFiles] = field(default_factory=list)  # all that must be closed
 
-    def __enter__(self) -> Settled:
+    def __enter__(self) -> ResolvedMounts:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -74,7 +74,7 @@ class ShippingRefused(Exception):
     """Reports the mounts that cannot be resolved, one per line."""
 
 
-class _There(enum.Enum):
+class _PathState(enum.Enum):
     MISSING = "missing"
     EMPTY_FOLDER = "empty"
     FOLDER = "folder"
@@ -88,14 +88,14 @@ def settle(
     project: Path,
     known: Mapping[str, bool],
     boundary: Boundary | None = None,
-) -> Settled:
+) -> ResolvedMounts:
     """Resolves the local mounts in `app`, and adds the volumes they need.
 
     `project` is the folder of the first Compose file. `known` maps the app's existing volumes to whether they were
     seeded from project files: a data volume stays one, whatever the local folder contains now. `boundary` checks the
     paths that are packed. Raises ShippingRefused.
     """
-    return _Settling(app, mounts, project, known, boundary or Boundary({})).settled()
+    return _MountResolver(app, mounts, project, known, boundary or Boundary({})).settled()
 
 
 def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
@@ -106,12 +106,12 @@ def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
 
 
 _NOT_SENT = {
-    _There.MISSING: " (there is no such folder here)",
-    _There.FOLDER: " (what is in it here stays here); `fairway cp` copies files in and out",
+    _PathState.MISSING: " (there is no such folder here)",
+    _PathState.FOLDER: " (what is in it here stays here); `fairway cp` copies files in and out",
 }
 
 
-class _Settling:
+class _MountResolver:
     def __init__(
         self,
         app: control_pb2.AppSpec,
@@ -132,11 +132,11 @@ class _Settling:
             self._by_path[mount.path].append(mount)
         self._there = {path: _look(path) for path in self._by_path}
         self._inner: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_inner`
-        self._packed: dict[Path, Packed] = {}
+        self._packed: dict[Path, PackedFiles] = {}
         self._without_file: dict[str, list[str]] = {}  # missing file -> services that mount it
-        self._result = Settled()
+        self._result = ResolvedMounts()
 
-    def settled(self) -> Settled:
+    def settled(self) -> ResolvedMounts:
         choices = {id(each): self._choose(each) for each in self._mounts}
         self._inner = self._find_inner(choices)
         problems = []
@@ -213,10 +213,10 @@ class _Settling:
             return Choice.SEED
         if seeded is False:
             return Choice.DATA
-        if state in (_There.MISSING, _There.EMPTY_FOLDER, _There.EMPTY_FILE):
+        if state in (_PathState.MISSING, _PathState.EMPTY_FOLDER, _PathState.EMPTY_FILE):
             # A path that nobody writes to stays empty, and a volume would only pin tasks to its host.
             return Choice.DATA if writable or seeded or self._above(mount) else Choice.SHIP
-        if state is _There.FOLDER and (writable or self._above(mount)):
+        if state is _PathState.FOLDER and (writable or self._above(mount)):
             return Choice.SEED
         return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
 
@@ -250,10 +250,10 @@ class _Settling:
 
     def _warn_missing(self, local: LocalMount, mount: objects_pb2.Mount) -> None:
         """Records a warning if the path is missing and its name looks like a file's."""
-        if self._there[local.path] is _There.MISSING and _like_file(local.written) and _like_file(mount.target):
+        if self._there[local.path] is _PathState.MISSING and _like_file(local.written) and _like_file(mount.target):
             self._without_file.setdefault(local.written, []).append(local.service)
 
-    def _fill(self, local: LocalMount, choice: Choice, mount: objects_pb2.Mount) -> Packed | None:
+    def _fill(self, local: LocalMount, choice: Choice, mount: objects_pb2.Mount) -> PackedFiles | None:
         """Points `mount` at the path's volume. Returns its initial content, or None if the content is left alone."""
         mount.source = self._volume(local)
         if choice is Choice.SEED:
@@ -270,14 +270,14 @@ class _Settling:
         mount.subpath, mount.no_copy = packed.file, choice is Choice.SEED or bool(packed.file)
         return packed
 
-    def _attach(self, mount: objects_pb2.Mount, packed: Packed, written: str) -> None:
+    def _attach(self, mount: objects_pb2.Mount, packed: PackedFiles, written: str) -> None:
         if packed not in self._result.packed:
             self._result.packed.append(packed)
         self._result.uploads[packed.digest] = packed
         mount.shipped.CopyFrom(packed.shipped(written))
 
     def _ship(self, local: LocalMount, mount: objects_pb2.Mount) -> str:
-        missing = self._there[local.path] is _There.MISSING and local.choice is None
+        missing = self._there[local.path] is _PathState.MISSING and local.choice is None
         packed = pack_empty_folder(self._mount_points(local)) if missing else self._pack(local)
         mount.kind = objects_pb2.Mount.KIND_SHIPPED
         mount.source = ""
@@ -289,7 +289,7 @@ class _Settling:
         left_out = f"; {', '.join(packed.left_out[:MOUNTS_SHOWN])} left out" if packed.left_out else ""
         return f"deployed with the app ({_extent(packed)}){copy}{left_out}"
 
-    def _pack(self, local: LocalMount) -> Packed:
+    def _pack(self, local: LocalMount) -> PackedFiles:
         if local.path not in self._packed:
             self._boundary.check(local.path, local.key)
             self._packed[local.path] = pack(local.path, local.written, mount_points=self._mount_points(local))
@@ -299,9 +299,9 @@ class _Settling:
     def _is_file(self, local: LocalMount) -> bool:
         """Returns whether the path is a file, or is missing now but was a file in an earlier deploy."""
         there = self._there[local.path]
-        if there is _There.MISSING:
+        if there is _PathState.MISSING:
             return volume_name(local.path, local.written, self._project, file=True) in self._known
-        return there in (_There.FILE, _There.EMPTY_FILE)
+        return there in (_PathState.FILE, _PathState.EMPTY_FILE)
 
     def _volume(self, local: LocalMount) -> str:
         name = self._name(local)
@@ -352,19 +352,19 @@ def _like_file(path: str) -> bool:
     return bool(Path(path).suffix) or path.endswith("file")
 
 
-def _look(path: Path) -> _There:
+def _look(path: Path) -> _PathState:
     try:
         info = path.stat()
     except OSError:
-        return _There.MISSING
+        return _PathState.MISSING
     if not stat.S_ISDIR(info.st_mode):
-        return _There.EMPTY_FILE if stat.S_ISREG(info.st_mode) and not info.st_size else _There.FILE
+        return _PathState.EMPTY_FILE if stat.S_ISREG(info.st_mode) and not info.st_size else _PathState.FILE
     try:
         with os.scandir(path) as entries:
-            return _There.FOLDER if any(True for _ in entries) else _There.EMPTY_FOLDER
+            return _PathState.FOLDER if any(True for _ in entries) else _PathState.EMPTY_FOLDER
     except OSError:
-        return _There.FOLDER  # packing reports that it is unreadable
+        return _PathState.FOLDER  # packing reports that it is unreadable
 
 
-def _extent(packed: Packed) -> str:
+def _extent(packed: PackedFiles) -> str:
     return f"{humanize.plural(packed.file_count, 'file')}, {humanize.size(packed.size_bytes)}"

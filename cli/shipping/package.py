@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.printing import humanize
-from cli.shipping.packing import CannotPack, Packed, pack_file
+from cli.shipping.packing import CannotPack, PackedFiles, pack_file
 from proto import objects_pb2
 from proto.formats.builds import identify
 from proto.formats.packages import DEB_MAGIC, OLDER_HOST_PACKAGE_BYTES_MAX, PACKAGE_BYTES_MAX, WHEEL_MAGIC
@@ -19,7 +19,7 @@ OPERATION = "upgrade Fairway"
 BESIDE_BYTES_MAX = 4096  # for a .sha256 or .sig file
 
 
-def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> Packed:
+def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> PackedFiles:
     """Checks the file, describes it in `package`, and returns it for an upload. Raises CommandFailed."""
     try:
         if path.exists() and not path.is_file():

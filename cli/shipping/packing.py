@@ -51,7 +51,7 @@ class TooLarge(CannotPack):
 
 
 @dataclass(frozen=True)
-class Found:
+class PackEntry:
     """Describes one entry to pack. `path` is relative to the root, and empty for the root itself."""
 
     path: bytes
@@ -59,7 +59,7 @@ class Found:
 
 
 @dataclass(eq=False)
-class Packed:
+class PackedFiles:
     """Holds files that are ready to upload. The caller must close it."""
 
     digest: str
@@ -94,7 +94,9 @@ class Packed:
         yield tail
 
 
-def pack(path: Path, shown: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()) -> Packed:
+def pack(
+    path: Path, shown: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()
+) -> PackedFiles:
     """Packs a file or folder, which messages refer to as `shown`.
 
     Files owned by `owners` (by default the current user) will belong to the container's user. `mount_points` are
@@ -107,26 +109,26 @@ def pack(path: Path, shown: str, owners: frozenset[int] | None = None, mount_poi
     info = path.stat()
     if not stat.S_ISREG(info.st_mode):
         raise CannotPack(f"{shown} is neither a file nor a folder")
-    _check_size([Found(b"", info)], shown)
-    return _packed(path, shown, [Found(b"", info)], path.name, owners, [])
+    _check_size([PackEntry(b"", info)], shown)
+    return _packed(path, shown, [PackEntry(b"", info)], path.name, owners, [])
 
 
-def pack_file(path: Path) -> Packed:
+def pack_file(path: Path) -> PackedFiles:
     """Packs a file that is not for a mount, so the caller limits its size. Raises as `pack` does."""
-    return _packed(path, str(path), [Found(b"", path.stat())], path.name, own_users(), [])
+    return _packed(path, str(path), [PackEntry(b"", path.stat())], path.name, own_users(), [])
 
 
-def pack_empty_file(name: str) -> Packed:
+def pack_empty_file(name: str) -> PackedFiles:
     """Packs an empty file that only the container's user may read, since such files often store certificates."""
-    with _Writing() as writing:
+    with _LayerWriter() as writing:
         writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
         writing.add(os.fsencode(name), ShippedEntry.KIND_FILE, 0o600, OWNER_ID, OWNER_ID, hashlib.sha256().digest())
         return writing.packed(name, [])
 
 
-def pack_empty_folder(mount_points: Iterable[Path] = ()) -> Packed:
+def pack_empty_folder(mount_points: Iterable[Path] = ()) -> PackedFiles:
     """Packs an empty folder owned by the container's user."""
-    with _Writing() as writing:
+    with _LayerWriter() as writing:
         writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
         writing.add_folders(mount_points)
         return writing.packed("", [])
@@ -141,9 +143,9 @@ def own_users() -> frozenset[int]:
     return frozenset(users)
 
 
-def _survey(root: Path, shown: str) -> tuple[list[Found], list[str]]:
+def _survey(root: Path, shown: str) -> tuple[list[PackEntry], list[str]]:
     """Returns a folder's entries in packing order, and the special files that are skipped."""
-    found = [Found(b"", root.stat())]
+    found = [PackEntry(b"", root.stat())]
     left_out = list[str]()
     unreadable = list[str]()
 
@@ -165,7 +167,7 @@ def _survey(root: Path, shown: str) -> tuple[list[Found], list[str]]:
             if stat.S_ISREG(info.st_mode) and not os.access(absolute, os.R_OK, effective_ids=_EFFECTIVE_IDS):
                 unreadable.append(os.fsdecode(relative))
             elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
-                found.append(Found(relative, info))
+                found.append(PackEntry(relative, info))
                 if len(found) > MOUNT_FILES_MAX:
                     _refuse_count(root, shown)
                 if stat.S_ISDIR(info.st_mode):
@@ -181,7 +183,7 @@ def _survey(root: Path, shown: str) -> tuple[list[Found], list[str]]:
     return found, left_out
 
 
-def _check_size(found: list[Found], shown: str) -> None:
+def _check_size(found: list[PackEntry], shown: str) -> None:
     sizes = Counter[bytes]()
     for entry in found:
         if stat.S_ISREG(entry.info.st_mode):
@@ -217,14 +219,14 @@ def _largest(parts: list[tuple[str, str]]) -> str:
 def _packed(
     root: Path,
     shown: str,
-    found: list[Found],
+    found: list[PackEntry],
     file: str,
     owners: frozenset[int],
     left_out: list[str],
     mount_points: Iterable[Path] = (),
-) -> Packed:
+) -> PackedFiles:
     base = os.fsencode(os.path.realpath(root))
-    with _Writing() as writing:
+    with _LayerWriter() as writing:
         if file:
             writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
         for entry in found:
@@ -265,7 +267,7 @@ def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int,
     return OWNER_ID, OWNER_ID, mode
 
 
-class _Writing:
+class _LayerWriter:
     """Writes the layer and records its entries."""
 
     def __init__(self) -> None:
@@ -274,7 +276,7 @@ class _Writing:
         self._file_count = 0
         self._size_bytes = 0
 
-    def __enter__(self) -> _Writing:
+    def __enter__(self) -> _LayerWriter:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -340,7 +342,7 @@ class _Writing:
                     return
         raise CannotPack(f"{shown} changes while it is packed: something writes to it")
 
-    def packed(self, file: str, left_out: list[str]) -> Packed:
+    def packed(self, file: str, left_out: list[str]) -> PackedFiles:
         self._file.write(bytes(2 * tarfile.BLOCKSIZE))
         layer_bytes = self._file.tell()
         hashed = hashlib.sha256()
@@ -349,7 +351,7 @@ class _Writing:
             hashed.update(data)
         manifest, config = documents(f"sha256:{hashed.hexdigest()}", layer_bytes)
         self._tree.digest = digest_of(manifest)
-        return Packed(
+        return PackedFiles(
             self._tree.digest,
             self._tree,
             manifest,

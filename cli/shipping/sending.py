@@ -13,8 +13,8 @@ from cli.failure import CommandFailed
 from cli.feature_level import require_level
 from cli.outside_files import report_crossings
 from cli.printing import humanize
-from cli.shipping.mounts import LocalMount, Settled, ShippingRefused, settle
-from cli.shipping.packing import Packed
+from cli.shipping.mounts import LocalMount, ResolvedMounts, ShippingRefused, settle
+from cli.shipping.packing import PackedFiles
 from proto import control_pb2, shipped_pb2
 from proto.rules.levels import COMPOSE_LEVEL
 
@@ -64,7 +64,7 @@ def ship(
         return settled.lines, [*settled.warnings, *_warnings(reply), *_left_out(settled)]
 
 
-def send_if_missing(cluster: Cluster, operation: str, packed: Packed) -> None:
+def send_if_missing(cluster: Cluster, operation: str, packed: PackedFiles) -> None:
     """Uploads files that belong to no app, unless the cluster has them. Raises CommandFailed."""
     if _check(cluster, operation, shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
         _send(cluster, operation, packed)
@@ -74,12 +74,12 @@ def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRe
     return cluster.read(operation).CheckShipped(request)
 
 
-def _send(cluster: Cluster, operation: str, packed: Packed, app: str = "") -> None:
+def _send(cluster: Cluster, operation: str, packed: PackedFiles, app: str = "") -> None:
     first = control_pb2.LoadImageRequest(app=app)
     image_archives.load(cluster, operation, lambda: _chunks(packed), first, timeout_s=SEND_SECONDS_MAX)
 
 
-def _chunks(packed: Packed) -> Iterator[bytes]:
+def _chunks(packed: PackedFiles) -> Iterator[bytes]:
     buffer = bytearray()
     for piece in packed.archive():
         buffer += piece
@@ -102,7 +102,7 @@ def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:
             yield f"volume {volume.volume} keeps {volume.kept_count - KEPT_SHOWN} more files that the app has changed"
 
 
-def _left_out(settled: Settled) -> Iterator[str]:
+def _left_out(settled: ResolvedMounts) -> Iterator[str]:
     for packed in settled.uploads.values():
         if packed.left_out:
             names = ", ".join(packed.left_out[:KEPT_SHOWN])

@@ -24,7 +24,7 @@ from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRe
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
-from spec.volumes.storage import Can, capabilities
+from spec.volumes.storage import DriverCapability, capabilities
 from storage.fence import WATCHDOG_S
 
 MARGIN_S = 2.0  # for the fence to act
@@ -92,7 +92,9 @@ class VolumeLeases:
                     Claim.STATE_EXPIRED,
                     draft.now_unix_ms - int(silent_s * 1000),
                 )
-                if feature_level_of(draft.store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
+                if feature_level_of(draft.store) >= DATA_LEVEL and DriverCapability.ATTACH not in capabilities(
+                    volume.storage
+                ):
                     wait_ms = math.ceil(self._expiry_s(volume, volume.claim.lease_ms) * 1000)
                     volume.claim.takeover_wait_ms = max(wait_ms, volume.claim.takeover_wait_ms)
 
@@ -104,7 +106,7 @@ def _longest_ms(store: Store, volume: Volume) -> int:
 
 
 def _terms(store: Store, volume: Volume) -> LeaseTerms:
-    terms = LeaseTerms(lease_ms=volume.claim.lease_ms, any_host=Can.ATTACH in capabilities(volume.storage))
+    terms = LeaseTerms(lease_ms=volume.claim.lease_ms, any_host=DriverCapability.ATTACH in capabilities(volume.storage))
     for copy in retained_copies(volume):
         if (node := store.get(Node, copy.node_id)) is not None:
             terms.successors.add(

@@ -32,7 +32,7 @@ class Dial(NamedTuple):
     target: objects.Node
 
 
-class Probed(NamedTuple):
+class ProbeResults(NamedTuple):
     """Holds the names of the hosts that sent probes. One that proves nothing is in neither list."""
 
     arrived: list[str]
@@ -79,7 +79,7 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
 
 async def probe_port(
     peers: Peers, target: objects.Node, sources: Sequence[objects.Node], address: str, port: int, own_port: int
-) -> Probed:
+) -> ProbeResults:
     """Has the sources send probes to `address` and `port`, while the target waits for them at `own_port`."""
     probes = {os.urandom(PROBE_BYTES): node for node in sources}
     sent_s: dict[bytes, float] = {}
@@ -106,4 +106,4 @@ async def probe_port(
         if not missing:
             nursery.cancel_scope.cancel()
     overlapping = (each for each in missing & sent_s.keys() if abs(sent_s[each] - waited_s) < PROBING_S / 2)
-    return Probed(*(sorted(probes[each].meta.name for each in group) for group in (arrived, overlapping)))
+    return ProbeResults(*(sorted(probes[each].meta.name for each in group) for group in (arrived, overlapping)))

@@ -43,7 +43,7 @@ FIRST_LEADERSHIP_S_MAX = 30.0
 
 
 @dataclass(frozen=True)
-class Running:
+class RunningHost:
     """Holds a started host's components, and its Host and Control methods by name."""
 
     parts: Parts
@@ -65,7 +65,7 @@ class ClusterHost:
         self._directory = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(
-        self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
+        self, first: Transaction | None, *, task_status: trio.TaskStatus[RunningHost] = trio.TASK_STATUS_IGNORED
     ) -> bool:
         """Runs until cancelled. If the cluster removes this host, stops all tasks and returns True.
 
@@ -92,7 +92,9 @@ class ClusterHost:
                     while first is not None and leadership.current is None:
                         await leadership.wait_changed()
             host = methods_of(HOST, [handler for each in features for handler in each.host_handlers])
-            task_status.started(Running(parts, host, _control_methods(voter, features) if voter is not None else {}))
+            task_status.started(
+                RunningHost(parts, host, _control_methods(voter, features) if voter is not None else {})
+            )
             await parts.agent.removed_from_cluster.wait()
             logger.warning("this host was removed from the cluster; stopping its tasks")
             await parts.agent.stop_all()

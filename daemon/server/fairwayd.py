@@ -26,7 +26,7 @@ from daemon.operations.join.earlier_state import EarlierState
 from daemon.operations.join.voter_copy import voter_copy_problem
 from daemon.operations.upgrade.daemon_lifecycle import DaemonLifecycle
 from daemon.server.assembly.parts import Parts
-from daemon.server.cluster_host import ClusterHost, Running
+from daemon.server.cluster_host import ClusterHost, RunningHost
 from daemon.server.local.api import LocalApi
 from daemon.server.local.disaster import set_aside
 from daemon.server.local.lost_identity import LostIdentity
@@ -213,13 +213,13 @@ class Fairwayd:
             self._membership_scope = nursery.cancel_scope, ended
             host = ClusterHost(self._config, identity, self._machine)
 
-            async def run(task_status: trio.TaskStatus[Running]) -> None:
+            async def run(task_status: trio.TaskStatus[RunningHost]) -> None:
                 removed = await host.run(first, task_status=task_status)
                 if removed:
                     await trio.to_thread.run_sync(self._leave, identity)
                     nursery.cancel_scope.cancel()
 
-            running: Running = await nursery.start(run)
+            running: RunningHost = await nursery.start(run)
             parts, self._control = running.parts, running.control_methods
             self._removal = parts.agent.removed_from_cluster
             await nursery.start(self.life.report, parts.reports)

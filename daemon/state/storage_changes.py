@@ -15,7 +15,7 @@ from spec.formatting import bytes_text
 from spec.volumes.storage import (
     IMAGE,
     LOCAL,
-    Can,
+    DriverCapability,
     capabilities,
     driver_of,
     format_driver,
@@ -67,16 +67,19 @@ def immutable_difference(had: Storage, asked: Storage) -> str:
     return next((key for key, (before, after) in fixed.items() if before != after), "")
 
 
-def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
+def require(draft: Draft, volume: Volume, can: DriverCapability, what: str) -> None:
     """Raises Refused if the volume's driver lacks the capability, which `what` describes."""
     able = capabilities(volume.storage)
     for plugin in (draft.store.get(Node, volume.node_id) or Node()).description.storage.plugins:
         if plugin.name == volume.storage.plugin:
-            able &= ~((Can(0) if plugin.grows else Can.GROW) | (Can(0) if plugin.snapshots else Can.SNAPSHOT))
+            able &= ~(
+                (DriverCapability(0) if plugin.grows else DriverCapability.GROW)
+                | (DriverCapability(0) if plugin.snapshots else DriverCapability.SNAPSHOT)
+            )
     if can not in able:
         driver = format_driver(volume.storage)
         message = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
-        if can is Can.SNAPSHOT:
+        if can is DriverCapability.SNAPSHOT:
             way = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE
             message += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
         raise Refused(message, Kind.NOT_POSSIBLE)
@@ -88,7 +91,7 @@ def require_level(draft: Draft, storage: Storage) -> None:
 
 def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     """Grows the volume to `size_bytes`, and reserves the space in its pools. Raises Refused."""
-    require(draft, volume, Can.GROW, "grow")
+    require(draft, volume, DriverCapability.GROW, "grow")
     name, more = full_name(volume), size_bytes - volume.storage.size_bytes
     if more < 0:
         way = (

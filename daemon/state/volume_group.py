@@ -16,7 +16,7 @@ from daemon.state.volumes import spec_of_slot, uses
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, Failover, Trashed, VolumeCopy, VolumeMove, VolumeSource
-from spec.volumes.storage import MEMORY, Can, capabilities, fails_over, format_driver
+from spec.volumes.storage import MEMORY, DriverCapability, capabilities, fails_over, format_driver
 from spec.volumes.trash import whole_entry
 
 
@@ -59,7 +59,7 @@ class Group:
             if is_global(service.spec) or is_companion(service.spec):
                 return f"the tasks of {service.meta.name} are bound to their hosts"
         for each in self.volumes:
-            if Can.MOVE not in capabilities(each.storage):
+            if DriverCapability.MOVE not in capabilities(each.storage):
                 return f"volume {each.meta.name} has the driver {format_driver(each.storage)}"
             if by_itself and not fails_over(each.storage):
                 return f"volume {each.meta.name} has no copies"
@@ -102,7 +102,8 @@ class Group:
     def has_data(self, node_id: str) -> bool:
         """Returns whether that host could take over."""
         return all(
-            Can.ATTACH in capabilities(each.storage) or any(copy.node_id == node_id for copy in complete_copies(each))
+            DriverCapability.ATTACH in capabilities(each.storage)
+            or any(copy.node_id == node_id for copy in complete_copies(each))
             for each in self.volumes
         )
 

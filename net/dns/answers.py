@@ -13,7 +13,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.dns import messages as message
 from net.dns.lookups import Lookups
 from net.dns.messages import MalformedMessage, Query, Record
-from net.dns.model import Asker, Outcome, Place, Resolution
+from net.dns.model import DnsClient, Outcome, Place, Resolution
 from net.dns.names import NameIndex
 from net.model import DesiredNetwork
 from proto.process.fault_boundary import describe
@@ -40,7 +40,7 @@ _CODES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Passed:
+class ForwardedQuery:
     """Describes a query to forward to upstream servers."""
 
     query: Query
@@ -61,7 +61,7 @@ class Ready:
     The whole cache is discarded when any name changes, and when it is full.
     """
 
-    of_asker: dict[Asker, dict[bytes, Packets]] = field(default_factory=dict)
+    of_asker: dict[DnsClient, dict[bytes, Packets]] = field(default_factory=dict)
     size_bytes: int = 0
 
 
@@ -119,13 +119,13 @@ class Answers:
                 asker = self._names.asker(address)
             except Exception:  # it would end the thread that answers everybody; `answer` raises it for this asker alone
                 return ready, None
-            return ready, ready.of_asker.setdefault(asker, {}) if isinstance(asker, Asker) else None
+            return ready, ready.of_asker.setdefault(asker, {}) if isinstance(asker, DnsClient) else None
 
     def reach_of(self, service_id: str) -> frozenset[str]:
         with self._lock:
             return self._names.reach_of(service_id)
 
-    def answer(self, data: bytes, address: str, port: int = 0, *, tcp: bool = False) -> Packets | Passed | None:
+    def answer(self, data: bytes, address: str, port: int = 0, *, tcp: bool = False) -> Packets | ForwardedQuery | None:
         """Returns the answer, a query to forward, or None if no reply is due. Caches UDP answers."""
         try:
             query = message.read_query(data)
@@ -137,27 +137,27 @@ class Answers:
         with self._lock:
             asker = self._names.asker(address)
             may_keep = not tcp and len(data) <= READY_QUERY_BYTES_MAX
-            if isinstance(asker, Asker) and asker.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
+            if isinstance(asker, DnsClient) and asker.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
                 asker = replace(asker, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
                 may_keep = False  # each of these queries must be seen
             resolution = self._names.resolve(query.name, query.kind, asker)
-            if resolution.outcome is Outcome.FOREIGN and isinstance(asker, Asker) and asker.closed:
+            if resolution.outcome is Outcome.FOREIGN and isinstance(asker, DnsClient) and asker.closed:
                 resolution = Resolution(Outcome.MISSING)
             bytes_max = message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max
             if resolution.outcome is Outcome.FOREIGN:
-                servers, tenant = (asker.servers, asker.isolated_tenant) if isinstance(asker, Asker) else ((), "")
+                servers, tenant = (asker.servers, asker.isolated_tenant) if isinstance(asker, DnsClient) else ((), "")
                 fallback = (
                     data[:2] + self._packets(query, resolution.otherwise, bytes_max)[0] if resolution.otherwise else b""
                 )
-                return Passed(query, servers, resolution.ours_if_unanswered, fallback, tenant)
+                return ForwardedQuery(query, servers, resolution.ours_if_unanswered, fallback, tenant)
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)
-            if isinstance(asker, Asker) and may_keep:
+            if isinstance(asker, DnsClient) and may_keep:
                 self._keep(asker, data[2:], packets)
             return packets
 
-    def _keep(self, asker: Asker, key: bytes, packets: Packets) -> None:
+    def _keep(self, asker: DnsClient, key: bytes, packets: Packets) -> None:
         ready = self.ready
         ready.of_asker.setdefault(asker, {})[key] = packets
         ready.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES

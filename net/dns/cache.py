@@ -24,7 +24,7 @@ Key = tuple[bytes, bool, bool, tuple[str, ...]]
 
 
 @dataclass(slots=True)
-class Kept:
+class CacheEntry:
     response: Response
     since: float
     until: float
@@ -37,7 +37,7 @@ class ResponseCache:
     def __init__(self) -> None:
         self.size_bytes = 0
         self._lock = threading.Lock()
-        self._kept: OrderedDict[Key, Kept] = OrderedDict()
+        self._kept: OrderedDict[Key, CacheEntry] = OrderedDict()
         self._failed: OrderedDict[Key, float] = OrderedDict()
 
     def fresh(self, key: Key, now: float) -> tuple[Response, int] | None:
@@ -71,7 +71,7 @@ class ResponseCache:
             self._drop(key)
             if not response.lifetime_seconds or response.size_bytes > KEPT_ANSWER_BYTES_MAX:
                 return
-            self._kept[key] = Kept(response, now, now + response.lifetime_seconds)
+            self._kept[key] = CacheEntry(response, now, now + response.lifetime_seconds)
             self.size_bytes += _size_bytes(key, response)
             while self.size_bytes > KEPT_BYTES_MAX:
                 self._drop(next(iter(self._kept)))

@@ -12,7 +12,7 @@ from net.model import Endpoint, Frontend
 SHORT_ID_CHARACTERS = 12  # a container's default host name
 
 
-class Named(NamedTuple):
+class NameTarget(NamedTuple):
     """Identifies a service or some of its tasks, visible to members of `networks`."""
 
     service_id: str
@@ -25,27 +25,27 @@ class DockerNames:
     """Indexes names per service. Names with a slot are parsed instead of stored, since each task has several."""
 
     def __init__(self) -> None:
-        self._named: dict[str, list[Named]] = defaultdict(list)
-        self._before_slot: dict[str, list[Named]] = defaultdict(list)
+        self._named: dict[str, list[NameTarget]] = defaultdict(list)
+        self._before_slot: dict[str, list[NameTarget]] = defaultdict(list)
         self._by_short_id: dict[str, Endpoint] = {}
         self._learned: dict[str, tuple[list[str], list[str], list[str]]] = {}  # by service id: keys of these three
 
     def __contains__(self, name: str) -> bool:
         return name in self._named
 
-    def find(self, name: str, networks: frozenset[str]) -> list[Named]:
+    def find(self, name: str, networks: frozenset[str]) -> list[NameTarget]:
         """Returns what a lower-case name stands for in any of these networks."""
         found = (*self._named.get(name, ()), *self._of_slot(name), *self._of_task(name))
         return sorted(
             (named for named in found if not networks.isdisjoint(named.networks)), key=lambda named: named.service_id
         )
 
-    def _of_slot(self, name: str) -> list[Named]:
+    def _of_slot(self, name: str) -> list[NameTarget]:
         """Resolves APP-SERVICE-SLOT, and Compose 1's APP_SERVICE_SLOT."""
         head = name.rstrip(string.digits)
         return [named._replace(slot=name[len(head) :]) for named in self._before_slot.get(head, ()) if head != name]
 
-    def _of_task(self, name: str) -> list[Named]:
+    def _of_task(self, name: str) -> list[NameTarget]:
         """Resolves a short id or APP_SERVICE.SLOT.TASKID. In a global service, SLOT is the node id."""
         head, _, task_id = name.rpartition(".")
         task = self._by_short_id.get(task_id[:SHORT_ID_CHARACTERS])
@@ -62,7 +62,7 @@ class DockerNames:
     def learn(self, frontend: Frontend, endpoints: Collection[Endpoint]) -> None:
         app = frontend.app.lower()
         service = frontend.service.lower()
-        whole = Named(frontend.service_id, frozenset(frontend.networks))
+        whole = NameTarget(frontend.service_id, frozenset(frontend.networks))
         names = [(service, whole), (f"{app}_{service}", whole)]
         names += [(alias, whole._replace(networks=frozenset({network}))) for network, alias in frontend.aliases]
         names += [(endpoint.hostname, _task(endpoint)) for endpoint in endpoints if endpoint.hostname]
@@ -87,5 +87,5 @@ class DockerNames:
             self._by_short_id.pop(short_id, None)
 
 
-def _task(endpoint: Endpoint) -> Named:
-    return Named(endpoint.service_id, frozenset(endpoint.networks), task_id=endpoint.task_id)
+def _task(endpoint: Endpoint) -> NameTarget:
+    return NameTarget(endpoint.service_id, frozenset(endpoint.networks), task_id=endpoint.task_id)

@@ -19,7 +19,7 @@ import trio
 
 from net.dns import messages as message
 from net.dns import responses
-from net.dns.answers import Passed
+from net.dns.answers import ForwardedQuery
 from net.dns.cache import STALE_TTL_SECONDS, Key, ResponseCache
 from net.dns.client import exchange
 from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
@@ -98,7 +98,7 @@ class Upstream:
             finally:
                 self._nursery = None
 
-    def kept(self, passed: Passed) -> bytes | None:
+    def kept(self, passed: ForwardedQuery) -> bytes | None:
         """Returns the answer from the cache, or None if a server must be asked."""
         key = self._key(passed)
         now = self._clock()
@@ -108,7 +108,7 @@ class Upstream:
             return self._stale_answer(passed, stale)
         return self._failure(passed) if self._cache.has_failed(key, now) else None
 
-    async def ask(self, passed: Passed, asker: str) -> bytes:
+    async def ask(self, passed: ForwardedQuery, asker: str) -> bytes:
         """Returns the response for the client. On failure that is SERVFAIL, or NXDOMAIN if `ours_if_unanswered`."""
         if (kept := self.kept(passed)) is not None:
             return kept
@@ -210,22 +210,22 @@ class Upstream:
             self._servers = nameservers(text)
         await trio.sleep_forever()
 
-    def _key(self, passed: Passed) -> Key:
+    def _key(self, passed: ForwardedQuery) -> Key:
         query = passed.query
         question = query.question[:-4].lower() + query.question[-4:]  # its end is type and class
         unchecked = bool(query.flags & message.CHECKING_DISABLED)
         return question, query.dnssec_ok, unchecked, passed.servers or self._servers
 
-    def _stale_answer(self, passed: Passed, response: Response) -> bytes:
+    def _stale_answer(self, passed: ForwardedQuery, response: Response) -> bytes:
         self._counters.dns_stale_count += 1
         return _ours(passed, response) or responses.write_answer(passed.query, response, ttl_seconds=STALE_TTL_SECONDS)
 
-    def _failure(self, passed: Passed) -> bytes:
+    def _failure(self, passed: ForwardedQuery) -> bytes:
         code = message.NAME_ERROR if passed.ours_if_unanswered else message.SERVER_FAILURE
         return message.write_response(passed.query, code, authoritative=passed.ours_if_unanswered)
 
 
-def _ours(passed: Passed, response: Response) -> bytes:
+def _ours(passed: ForwardedQuery, response: Response) -> bytes:
     """Returns the cluster's fallback answer if the response is NXDOMAIN. Returns b"" if none applies."""
     return passed.if_missing if response.code == message.NAME_ERROR else b""
 

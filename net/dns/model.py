@@ -17,7 +17,7 @@ class Outcome(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Asker:
+class DnsClient:
     """Holds everything about a DNS client that its answers depend on."""
 
     networks: frozenset[str] | None  # None: a host, which sees all

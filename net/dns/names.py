@@ -26,7 +26,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.dns import special_names
 from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
-from net.dns.model import Asker, Outcome, Place, Resolution
+from net.dns.model import DnsClient, Outcome, Place, Resolution
 from net.dns.regions import RegionNames, exported, full_name
 from net.dns.visibility import is_called, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
@@ -107,10 +107,10 @@ class NameIndex:
                 service_id, partial(self._learn, service_id), partial(self._forget_names, service_id)
             )
 
-    def asker(self, address: str) -> Asker | Outcome:
+    def asker(self, address: str) -> DnsClient | Outcome:
         """Identifies the client at an IPv4 address. Returns UNKNOWN_ASKER for unknown tasks, REFUSED for outsiders."""
         if self._is_host(address) or address.startswith("127."):
-            return Asker(None, apart=self._isolated)
+            return DnsClient(None, apart=self._isolated)
         endpoint = self._by_address.get(address)
         task = self._local.get(address)
         networks = (task.networks if task else ()) or (endpoint.networks if endpoint else ())
@@ -128,13 +128,13 @@ class NameIndex:
         links = task.links if task else ()
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
-            return Asker(
+            return DnsClient(
                 frozenset(networks), tuple(sorted(apps)), servers, closed, links=links, isolated_tenant=isolated
             )
         tenant = frontend.tenant.lower() if reach else ""
         unasked = self._reach.unasked(service_id)
         own_app = (frontend.app.lower(),)
-        asker = Asker(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+        asker = DnsClient(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
         if endpoint is not None and endpoint.runs_nginx:
             asker = replace(asker, runs_nginx=True)
         return replace(asker, service_id=service_id) if self._regions else asker
@@ -178,7 +178,7 @@ class NameIndex:
                 return endpoint.address
         return server
 
-    def resolve(self, name: str, kind: int, asker: Asker | Outcome) -> Resolution:
+    def resolve(self, name: str, kind: int, asker: DnsClient | Outcome) -> Resolution:
         """Resolves a lower-case name without a trailing dot. `kind` only affects whether it is forwarded."""
         if asker is Outcome.REFUSED:
             return Resolution(Outcome.REFUSED)
@@ -192,7 +192,7 @@ class NameIndex:
         zone = self._domain if own else ""
         last = relative.rpartition(".")[2]
         single = "." not in relative and relative != "" and kind in _HOST_KINDS
-        if not isinstance(asker, Asker):
+        if not isinstance(asker, DnsClient):
             unclear = own or single or last in self._apps or last in self._tenants or last in self._docker
             return Resolution(Outcome.UNKNOWN_ASKER if unclear else Outcome.FOREIGN)
         if own and not relative:
@@ -216,13 +216,13 @@ class NameIndex:
             return Resolution(Outcome.MISSING, zone=zone)
         return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._something_below(last, asker))
 
-    def _reverse(self, name: str, asker: Asker | Outcome) -> Resolution:
+    def _reverse(self, name: str, asker: DnsClient | Outcome) -> Resolution:
         """Resolves a reverse name to the name of a task or service."""
         asked = special_names.read_reverse(name)
         pool = next((pool for pool in self._pools if asked is not None and asked.within(pool)), None)
         if asked is None or pool is None:
             return Resolution(Outcome.FOREIGN)
-        if not isinstance(asker, Asker):
+        if not isinstance(asker, DnsClient):
             return Resolution(Outcome.UNKNOWN_ASKER)
         zone = special_names.reverse_zone(name, pool)
         if not asked.is_address:
@@ -251,7 +251,7 @@ class NameIndex:
             return name[: -len(self._domain)].rstrip("."), True
         return name, False
 
-    def _find(self, name: str, asker: Asker, zone: str) -> Resolution | None:
+    def _find(self, name: str, asker: DnsClient, zone: str) -> Resolution | None:
         """Resolves a relative name: first in the client's own apps, then as NAME.APP, then as NAME.APP.TENANT."""
         for app in asker.apps:
             if (found := self._find_in_app(name, app, asker, zone)) is not None:
@@ -271,7 +271,7 @@ class NameIndex:
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP is below it, or SERVICE.APP.TENANT
         return None
 
-    def _exported(self, name: str, asker: Asker, zone: str) -> list[list[Place]]:
+    def _exported(self, name: str, asker: DnsClient, zone: str) -> list[list[Place]]:
         """Resolves an exported SERVICE.APP[.TENANT] in this region, avoiding VIPs that may fail over to another."""
         service, _, app = name.partition(".")
         if asker.networks is None and not zone:  # or an app could answer hosts for a public name
@@ -282,7 +282,7 @@ class NameIndex:
             for frontend in found
         ]
 
-    def _imported(self, name: str, asker: Asker, zone: str) -> tuple[Resolution, bool] | None:
+    def _imported(self, name: str, asker: DnsClient, zone: str) -> tuple[Resolution, bool] | None:
         """Resolves a service of another region. Also returns whether the client's own policy names it."""
         source = self._index.frontends.get(asker.service_id)
         found = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
@@ -291,7 +291,7 @@ class NameIndex:
         place = Place(f"{full_name(found[0])}.{self._domain}".lower(), found[0].vip, "", False)
         return Resolution(Outcome.FOUND, (place,), zone=zone), found[1]
 
-    def _as_in_docker(self, name: str, asker: Asker) -> list[Place] | None:
+    def _as_in_docker(self, name: str, asker: DnsClient) -> list[Place] | None:
         """Resolves NAME in any of the client's networks, or NAME.NETWORK in that one. Returns None if unknown."""
         if asker.networks is None:
             return None
@@ -303,7 +303,7 @@ class NameIndex:
                 return places
         return None
 
-    def _docker_places(self, name: str, networks: frozenset[str], asker: Asker) -> list[Place] | None:
+    def _docker_places(self, name: str, networks: frozenset[str], asker: DnsClient) -> list[Place] | None:
         direct = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
         found = direct or [
@@ -323,7 +323,7 @@ class NameIndex:
         exists = bool(places) or any(not named.slot for named in found)
         return list(dict.fromkeys(places)) if exists else None
 
-    def _find_in_app(self, name: str, app: str, asker: Asker, zone: str) -> Resolution | None:
+    def _find_in_app(self, name: str, app: str, asker: DnsClient, zone: str) -> Resolution | None:
         """Resolves a name in `app`, which may have the form APP.TENANT."""
         places = self._places(name, app, asker)
         if places is not None:
@@ -339,7 +339,7 @@ class NameIndex:
             return Resolution(Outcome.MISSING, zone=zone)  # a slot that the service does not have
         return None
 
-    def _find_service(self, first: str, rest: str, app: str, asker: Asker, zone: str) -> Resolution | None:
+    def _find_service(self, first: str, rest: str, app: str, asker: DnsClient, zone: str) -> Resolution | None:
         """Resolves `_PORT._PROTOCOL.NAME` (RFC 2782); PORT is a port's name or its number in the container."""
         protocol, _, name = rest.partition(".")
         if protocol[:1] != "_":  # _PROTOCOL.NAME is no service, but has some below it
@@ -357,7 +357,7 @@ class NameIndex:
         # Without a ready task there are no ports to compare, and the name may well exist.
         return Resolution(Outcome.FOUND if found or not places else Outcome.MISSING, services=found, zone=zone)
 
-    def _places(self, name: str, app: str, asker: Asker) -> list[Place] | None:
+    def _places(self, name: str, app: str, asker: DnsClient) -> list[Place] | None:
         """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
         if services := self._visible(app, name, asker):
             return [place for frontend in services for place in self._of_service(frontend, asker)]
@@ -376,7 +376,7 @@ class NameIndex:
                         return found
         return None
 
-    def _visible(self, app: str, name: str, asker: Asker) -> list[Frontend]:
+    def _visible(self, app: str, name: str, asker: DnsClient) -> list[Frontend]:
         app, _, tenant = app.partition(".")
         named = self._names.get((app, name))
         if not named:
@@ -391,7 +391,7 @@ class NameIndex:
                 found.append(frontend)
         return found
 
-    def _visible_of_app(self, app: str, asker: Asker) -> Iterator[bool]:
+    def _visible_of_app(self, app: str, asker: DnsClient) -> Iterator[bool]:
         app, _, tenant = app.partition(".")
         for service_id in self._apps.get(app, ()):
             frontend = self._index.frontends.get(service_id)
@@ -401,25 +401,25 @@ class NameIndex:
                 and reaches(frontend, frontend.networks, asker)
             )
 
-    def _something_below(self, name: str, asker: Asker) -> bool:
+    def _something_below(self, name: str, asker: DnsClient) -> bool:
         """Returns whether the client sees any service below an APP, APP.TENANT or TENANT."""
         if any(self._visible_of_app(name, asker)):
             return True
         return any(reaches(frontend, frontend.networks, asker) for frontend in self._tenants.get(name, {}).values())
 
-    def _of_service(self, frontend: Frontend, asker: Asker) -> list[Place]:
+    def _of_service(self, frontend: Frontend, asker: DnsClient) -> list[Place]:
         if not frontend.vip:
             return self._ready(frontend, asker)
         ipv6 = self._ipv6(frontend.vip, frontend.networks, frontend, asker)
         return [Place(self._complete(frontend.service, frontend, asker), frontend.vip, ipv6, False, frontend.ports)]
 
-    def _ready(self, frontend: Frontend, asker: Asker) -> list[Place]:
+    def _ready(self, frontend: Frontend, asker: DnsClient) -> list[Place]:
         return self._of_tasks(frontend, attrgetter("ready"), asker)
 
-    def _of_group(self, frontend: Frontend, group: str, asker: Asker) -> list[Place]:
+    def _of_group(self, frontend: Frontend, group: str, asker: DnsClient) -> list[Place]:
         return self._of_tasks(frontend, _GROUPS[group], asker)
 
-    def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], asker: Asker) -> list[Place]:
+    def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], asker: DnsClient) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
         found = [
             endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, asker)
@@ -429,7 +429,7 @@ class NameIndex:
             for endpoint in sorted(found, key=lambda endpoint: endpoint.address)
         ]
 
-    def _of_task(self, frontend: Frontend, slot: str, asker: Asker) -> list[Place]:
+    def _of_task(self, frontend: Frontend, slot: str, asker: DnsClient) -> list[Place]:
         """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
 
         A member whose host is down keeps its name, since some clients give up on a peer that has none.
@@ -447,12 +447,12 @@ class NameIndex:
         ready = [endpoint for endpoint in found if endpoint.ready]
         return [self._of_endpoint(endpoint, frontend, asker) for endpoint in ready or found]
 
-    def _of_endpoint(self, endpoint: Endpoint, frontend: Frontend, asker: Asker) -> Place:
+    def _of_endpoint(self, endpoint: Endpoint, frontend: Frontend, asker: DnsClient) -> Place:
         ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, asker)
         complete = self._complete(endpoint.task_name, frontend, asker)
         return Place(complete, endpoint.address, ipv6, True, frontend.ports)
 
-    def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, asker: Asker) -> str:
+    def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, asker: DnsClient) -> str:
         """Returns the IPv6 form of an address if a network shared with the client has IPv6, or else "".
 
         For a client that a policy admits, any of `networks` counts as shared.
@@ -474,7 +474,7 @@ class NameIndex:
         """Returns whether the service may listen on IPv6 only. Any UDP port may: not all kernels list UDP sockets."""
         return frontend.service_id in self._index.ipv6_only or any(port.protocol == "udp" for port in frontend.ports)
 
-    def _complete(self, name: str, frontend: Frontend, asker: Asker) -> str:
+    def _complete(self, name: str, frontend: Frontend, asker: DnsClient) -> str:
         """Returns the fully qualified name that resolves to the same target for this client."""
         foreign = asker.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in asker.apart
         tenant = f".{frontend.tenant}" if foreign else ""

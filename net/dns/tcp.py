@@ -8,7 +8,7 @@ from collections import Counter
 
 import trio
 
-from net.dns.answers import Answers, Passed
+from net.dns.answers import Answers, ForwardedQuery
 from net.dns.forwarder import Upstream
 from net.dns.limits import MAKING_POINTS as POINTS_EACH
 from net.dns.limits import POINTS_PER_WINDOW, WINDOW_SECONDS
@@ -102,7 +102,7 @@ class _Connection:
         found = self._answers.answer(data, self._asker, tcp=True)
         if found is None:
             return False
-        if not isinstance(found, Passed):
+        if not isinstance(found, ForwardedQuery):
             await self._send(data[:2] + found[data[1] % len(found)])
         elif (kept := self._upstream.kept(found)) is not None:
             await self._send(kept)
@@ -111,7 +111,7 @@ class _Connection:
             nursery.start_soon(self._forward, found)
         return True
 
-    async def _forward(self, passed: Passed) -> None:
+    async def _forward(self, passed: ForwardedQuery) -> None:
         try:
             await self._send(await self._upstream.ask(passed, self._asker))
         finally:

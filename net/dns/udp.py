@@ -20,7 +20,7 @@ from collections.abc import Callable
 import trio
 
 from net.dns import messages as message
-from net.dns.answers import Answers, Packets, Passed
+from net.dns.answers import Answers, ForwardedQuery, Packets
 from net.dns.forwarder import Upstream
 from net.dns.limits import AskerState, Limits
 from net.model import Counters
@@ -157,7 +157,7 @@ FORWARDED_MAX = 1024  # in flight at a time, per socket
 STOP_SECONDS_MAX = 5.0
 
 # Query, asker's address and port.
-Forward = Callable[[Passed, tuple[str, int]], None]
+Forward = Callable[[ForwardedQuery, tuple[str, int]], None]
 
 
 class UdpService:
@@ -178,10 +178,10 @@ class UdpService:
         token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
 
-            def forward(passed: Passed, sender: tuple[str, int]) -> None:
+            def forward(passed: ForwardedQuery, sender: tuple[str, int]) -> None:
                 nursery.start_soon(self._forward, passed, sender)
 
-            def hand_over(passed: Passed, sender: tuple[str, int]) -> None:
+            def hand_over(passed: ForwardedQuery, sender: tuple[str, int]) -> None:
                 token.run_sync_soon(forward, passed, sender)
 
             def work() -> None:
@@ -254,7 +254,7 @@ class UdpService:
         began = time.thread_time()
         try:
             found = self._answers.answer(data, asker.address, port)
-            if not isinstance(found, Passed):
+            if not isinstance(found, ForwardedQuery):
                 return found
             if (kept := self._upstream.kept(found)) is not None:
                 return (_fitted(found, kept)[2:],)
@@ -270,7 +270,7 @@ class UdpService:
             self._limits.made(time.thread_time() - began)
         return None
 
-    async def _forward(self, passed: Passed, sender: tuple[str, int]) -> None:
+    async def _forward(self, passed: ForwardedQuery, sender: tuple[str, int]) -> None:
         try:
             answer = await self._upstream.ask(passed, sender[0])
             self._socket.sendto(_fitted(passed, answer), plain_socket.MSG_DONTWAIT, sender)
@@ -282,6 +282,6 @@ class UdpService:
             self._forwarded.release()
 
 
-def _fitted(passed: Passed, answer: bytes) -> bytes:
+def _fitted(passed: ForwardedQuery, answer: bytes) -> bytes:
     bytes_max = passed.query.udp_bytes_max
     return answer if len(answer) <= bytes_max else message.truncated(passed.query, answer, bytes_max)

@@ -36,17 +36,17 @@ class HostSets:
         self._peers: list[Host] = []
         self._floating: Sequence[_Element] = ()
 
-    def advance(self, desired: DesiredNetwork, steps: Steps, *, anew: bool) -> None:
-        """Adds the set updates to `steps`. Pass `anew` if the settings or the local host have changed."""
-        if anew:
+    def advance(self, desired: DesiredNetwork, steps: Steps, *, rebuild: bool) -> None:
+        """Adds the set updates to `steps`. Pass `rebuild` if the settings or the local host have changed."""
+        if rebuild:
             self._start()
         own = desired.local.node_id
         pairs = [
             pair for pair in self._hosts.advance(desired.hosts) if all(not host or host.node_id != own for host in pair)
         ]
         removed_hosts = [before for before, _ in pairs if before]
-        added_hosts = [after for _, after in pairs if after] + ([desired.local] if anew else [])
-        peers_remain = not anew and not any(host in self._peers for host in removed_hosts)
+        added_hosts = [after for _, after in pairs if after] + ([desired.local] if rebuild else [])
+        peers_remain = not rebuild and not any(host in self._peers for host in removed_hosts)
         self._peers = dns_peers(replace(desired, hosts=[*self._peers, *added_hosts]) if peers_remain else desired)
         numbered = enumerate(packed(host.tunnel_address) for host in self._peers)
         steps.fixed_set("dns_peers", {struct.pack("=I", number): address for number, address in numbered})
@@ -59,7 +59,7 @@ class HostSets:
         added = dict(element for element in new if element not in self._uses)
         count(self._uses, new, 1)
         count(self._uses, old, -1)
-        if not anew:
+        if not rebuild:
             steps.elements(dict(element for element in old if element not in self._uses), added)
             return
         wanted: dict[str, dict[bytes, Data]] = {name: {} for name in _SETS}

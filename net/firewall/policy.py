@@ -48,7 +48,7 @@ class Connection:
 
 
 @dataclass(frozen=True, slots=True)
-class Deciding:
+class ApplicablePolicies:
     """Holds the policies that decide on one direction of a service."""
 
     policies: tuple[Policy, ...]  # the enforcing policies, or if there are none, the dry-run ones
@@ -86,7 +86,7 @@ class Policies:
         for policy in sorted(policies, key=lambda policy: (policy.name, policy.policy_id)):
             self._by_tenant[policy.selects.tenant].append(self.with_consent(policy))
 
-    def deciding(self, service: Frontend | None, direction: str) -> Deciding | None:
+    def deciding(self, service: Frontend | None, direction: str) -> ApplicablePolicies | None:
         """Returns the policies with rules for this direction of a service, or None if there are none."""
         if service is None:
             return None
@@ -97,7 +97,7 @@ class Policies:
         enforcing = tuple(policy for policy in found if not policy.dry_run)
         if not found:
             return None
-        return Deciding(enforcing or tuple(found), counting=not enforcing)
+        return ApplicablePolicies(enforcing or tuple(found), counting=not enforcing)
 
     def with_consent(self, policy: Policy) -> Policy:
         """Returns the policy as enforced: across an isolated tenant's boundary it admits only peers that consent."""
@@ -201,7 +201,7 @@ class World:
         return "" if self._policies.agrees(source, target.tenant) else target.tenant
 
     def _allowing(
-        self, deciding: Deciding, direction: str, connection: Connection
+        self, deciding: ApplicablePolicies, direction: str, connection: Connection
     ) -> tuple[Policy, PolicyRule, int] | None:
         """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
         other = connection.source if direction == INGRESS else connection.target
@@ -266,7 +266,9 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     return ipaddress.ip_network(cidr)
 
 
-def _judged(direction: str, deciding: Deciding, found: tuple[Policy, PolicyRule, int] | None, description: str) -> Step:
+def _judged(
+    direction: str, deciding: ApplicablePolicies, found: tuple[Policy, PolicyRule, int] | None, description: str
+) -> Step:
     names = ", ".join(policy.name for policy in deciding.policies)
     ending = "ies" if len(deciding.policies) > 1 else "y"
     if found is not None:

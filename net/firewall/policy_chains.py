@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from net.addresses import PEER_DNS_ADDRESS
-from net.firewall.policy import Deciding
+from net.firewall.policy import ApplicablePolicies
 from net.netlink.packet_log import LOGGED_BYTES
 from net.netlink.routes import pack_address
 from net.nftables import expressions as nft
@@ -78,7 +78,7 @@ class Group:
     """Identifies the tasks that share a chain. Remote tasks behind published ports have no `networks`."""
 
     direction: str
-    deciding: Deciding
+    deciding: ApplicablePolicies
     networks: tuple[Membership, ...] = ()
 
     @property

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 from net.desired_changes import Change, DesiredIndex
-from net.firewall.policy import Deciding, Policies, matches
+from net.firewall.policy import ApplicablePolicies, Policies, matches
 from net.model import DesiredNetwork, Frontend
 from net.policy import EGRESS, Peer, Policy, PolicyPort, Selector
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
@@ -129,7 +129,7 @@ def _opens(policy: Policy) -> bool:
     return any(peer.services is not None for rule in rules for peer in rule.peers)
 
 
-def _ports_out(egress: Deciding | None, target: Frontend) -> Iterator[_Ports]:
+def _ports_out(egress: ApplicablePolicies | None, target: Frontend) -> Iterator[_Ports]:
     """Yields the ports on which the source's egress policies allow traffic to the target."""
     if egress is None or egress.counting:
         yield ()

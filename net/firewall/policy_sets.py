@@ -50,9 +50,9 @@ class PolicyElements:
         change: Change,
         steps: Steps,
         families: tuple[Family, ...],
-        anew: bool,
+        rebuild: bool,
     ) -> None:
-        """Adds the updates to `steps`. `index` must already be at `desired`. Pass `anew` if the families changed."""
+        """Adds the updates to `steps`. `index` must already be at `desired`. Pass `rebuild` if the families changed."""
         touched = set(change.services)
         if change.policies:
             self.policies = Policies(desired.policies, desired.isolated_tenants)
@@ -60,12 +60,12 @@ class PolicyElements:
             before, self._local = self._local, _by_service(desired.tasks)
             known = before.keys() | self._local.keys()
             touched.update(service_id for service_id in known if before.get(service_id) != self._local.get(service_id))
-        if change.policies or change.networks or anew:
+        if change.policies or change.networks or rebuild:
             # Networks matter only to the groups of local tasks.
-            touched.update(self._known(index) if change.policies or anew else self._local)
-            self.changed |= change.policies or anew or index.has_members(change.networks)
+            touched.update(self._known(index) if change.policies or rebuild else self._local)
+            self.changed |= change.policies or rebuild or index.has_members(change.networks)
         regrouped = [self._regroup(service_id, index) for service_id in touched]
-        groups_changed = anew or (any(regrouped) and self._uses.keys() != self._numbers.keys())
+        groups_changed = rebuild or (any(regrouped) and self._uses.keys() != self._numbers.keys())
         if groups_changed:
             in_use = self._uses.keys()
             self._number(in_use)
@@ -74,7 +74,7 @@ class PolicyElements:
             if wanted != self._selectors:
                 self._selectors = wanted
                 touched |= self._known(index)
-            made = {} if anew else self._chains
+            made = {} if rebuild else self._chains
             self._chains = {group: made.get(group) or nft_chains(group, families) for group in in_use}
         self._step(touched, index, steps, others=groups_changed)
 

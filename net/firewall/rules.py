@@ -81,17 +81,17 @@ class RulesetPlan:
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> RulesetChange:
         """Applies `change` and returns the table's difference. `index` must already be updated to `desired`."""
         both = families(desired.config, desired.local) if change.settings else self._families
-        anew = both != self._families
+        rebuild = both != self._families
         self._families = both
-        steps = Steps(self.ruleset, self._ipv6_prefix, anew=anew)
-        self._advance_services(desired.local, index, change, steps, anew)
+        steps = Steps(self.ruleset, self._ipv6_prefix, rebuild=rebuild)
+        self._advance_services(desired.local, index, change, steps, rebuild)
         self._advance_host_ports(steps)
         if change.hosts or change.settings:
-            self._hosts.advance(desired, steps, anew=change.settings)
-        self._advance_members(index, change, steps, anew)
+            self._hosts.advance(desired, steps, rebuild=change.settings)
+        self._advance_members(index, change, steps, rebuild)
         self._advance_fixed(index, change, steps)
         self._advance_gone(index, change, steps)
-        self.policies.advance(desired, index, change, steps, self._families, anew)
+        self.policies.advance(desired, index, change, steps, self._families, rebuild)
         if change.settings or self._peer_count != len(self.ruleset.elements["dns_peers"]):
             self._peer_count = len(self.ruleset.elements["dns_peers"])
             fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._peer_count)
@@ -131,10 +131,10 @@ class RulesetPlan:
         for name, wanted in host_port_elements(self.listeners, published).items():
             steps.fixed_set(name, wanted)
 
-    def _advance_services(self, local: Host, index: DesiredIndex, change: Change, steps: Steps, anew: bool) -> None:
-        """Updates the balancing rules. `anew` means that the address families have changed."""
+    def _advance_services(self, local: Host, index: DesiredIndex, change: Change, steps: Steps, rebuild: bool) -> None:
+        """Updates the balancing rules. `rebuild` means that the address families have changed."""
         services = change.services
-        if anew or (local.node_id, local.zone) != self._place:
+        if rebuild or (local.node_id, local.zone) != self._place:
             self._place = (local.node_id, local.zone)
             services = services | index.frontends.keys()
         removed: ServiceElements = {}
@@ -218,7 +218,7 @@ class RulesetPlan:
             self._gone = gone
             steps.whole_set("gone", dict(gone), FIXED_SETS["gone"])
 
-    def _advance_members(self, index: DesiredIndex, change: Change, steps: Steps, anew: bool) -> None:
+    def _advance_members(self, index: DesiredIndex, change: Change, steps: Steps, rebuild: bool) -> None:
         moved: set[tuple[str, str]] = set()  # (network id, address)
         for networks, address, step in change.memberships:
             for network_id in networks:
@@ -226,7 +226,7 @@ class RulesetPlan:
                 count(self._members[network_id], (packed(address),), step)
                 if not self._members[network_id]:
                     del self._members[network_id]
-        if change.tasks or change.networks or anew:
+        if change.tasks or change.networks or rebuild:
             self._advance_tasks(index, steps)
         before, self._local = (
             self._local,
@@ -235,7 +235,7 @@ class RulesetPlan:
         whole = {
             network_id
             for network_id in self._local
-            if anew or network_id in change.networks or network_id not in before
+            if rebuild or network_id in change.networks or network_id not in before
         }
         for network_id, addresses in self._local.items():
             if network_id in whole:

@@ -51,24 +51,24 @@ class TenantLimits:
         if not self._active:
             steps.remove_chains(filter(steps.has_chain, CHAINS))
             return
-        anew = change.settings or not was_active
-        if anew:
+        rebuild = change.settings or not was_active
+        if rebuild:
             self._published = {}
-        ports_changed = self._follow_ports(index, index.frontends if anew else change.services)
-        if anew or change.tasks or change.policies:
+        ports_changed = self._follow_ports(index, index.frontends if rebuild else change.services)
+        if rebuild or change.tasks or change.policies:
             exempt = (task.address for task in desired.tasks if task.tenant not in desired.isolated_tenants)
             steps.whole_set(_EXEMPT, dict.fromkeys(map(packed, exempt)), ADDRESSES)
-        if anew or change.hosts:
+        if rebuild or change.hosts:
             addresses = [
                 address for host in (desired.local, *desired.hosts) for address in addresses_of(desired.config, host)
             ]
             _set_by_family(steps, _HOSTS, "underlays", map(packed, (*addresses, *desired.floating_addresses)))
-        if anew or change.hosts or ports_changed:
+        if rebuild or change.hosts or ports_changed:
             ports = [port for service_ports in self._published.values() for port in service_ports]
             keys = (port_key_bytes(port.protocol, port.published) for port in ports if not port.address)
             steps.whole_set(_PUBLISHED, dict.fromkeys(keys), FIXED_SETS["host_ports"])
             _set_by_family(steps, _OPEN_AT, "cluster_ports", _open_at(desired, ports))
-        if anew:
+        if rebuild:
             inward = (*_unrestricted(families, veths), *_input(families))
             onward = (*_unrestricted(families, veths), *_forward(families))
             steps.chain(CHAINS[0], Chain(inward, Hook("filter", INPUT, _BEFORE_POLICIES)))

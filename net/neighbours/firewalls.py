@@ -11,7 +11,7 @@ from collections.abc import Collection
 from contextlib import closing
 
 from net.errors import KernelError
-from net.neighbours.firewalls_plan import ChainKey, Opening, OtherChain, OtherRule, chain_text, closed, plan
+from net.neighbours.firewalls_plan import ChainKey, OtherChain, OtherRule, RuleInsertion, chain_text, closed, plan
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, nft
 from net.netlink.socket import (
     NETLINK_NETFILTER,
@@ -134,7 +134,7 @@ class OtherFirewalls:
                 return OtherRule(handle, opening=part[at + len(self._mark) + 1] - ord("0"))
         return OtherRule(handle, final=_is_final(expressions))
 
-    def _change(self, add: Collection[Opening], remove: Collection[tuple[ChainKey, int]]) -> None:
+    def _change(self, add: Collection[RuleInsertion], remove: Collection[tuple[ChainKey, int]]) -> None:
         """Changes each table in a separate transaction, since its owner may have locked it."""
         by_table: dict[tuple[int, str], list[Request]] = {}
         for key, handle in remove:
@@ -156,7 +156,7 @@ class OtherFirewalls:
         body += attribute(_RULE_HANDLE, struct.pack(">Q", handle))
         return Request(_SUBSYSTEM | nft.NFT_MSG_DELRULE, 0, body, f"remove our rule from chain {name} of {table}")
 
-    def _add(self, opening: Opening) -> Request:
+    def _add(self, opening: RuleInsertion) -> Request:
         family, table, name = opening.chain
         comment = f"{self._mark} {opening.number}".encode() + b"\0"
         body = _HEADER.pack(family, 0, 0) + string(_RULE_TABLE, table) + string(_RULE_CHAIN, name)

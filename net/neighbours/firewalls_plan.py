@@ -38,7 +38,7 @@ class OtherChain:
 
 
 @dataclass(frozen=True)
-class Opening:
+class RuleInsertion:
     """Describes a rule to add: at the end of a chain, or before a rule of it."""
 
     chain: ChainKey
@@ -71,12 +71,12 @@ def closed(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
             yield chain
 
 
-def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[Opening], list[tuple[ChainKey, int]]]:
+def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertion], list[tuple[ChainKey, int]]]:
     """Returns the rules to add, and the chains and handles of our rules to remove."""
     wanted = openings(prefix)
     by_key = {chain.key: chain for chain in chains}
     places = {place.key: base.hook for base in closed(chains) for place in [_place(base, by_key)]}
-    add: list[Opening] = []
+    add: list[RuleInsertion] = []
     remove: list[tuple[ChainKey, int]] = []
     for chain in chains:
         ours = [rule for rule in chain.rules if rule.opening >= 0]
@@ -91,7 +91,7 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[Opening], li
         remove += [(chain.key, rule.handle) for rule in ours]
         others = [rule for rule in chain.rules[before:] if rule.opening < 0] if before is not None else []
         at = others[0].handle if others else 0
-        add += [Opening(chain.key, number, expressions, at) for number, expressions in enumerate(wanted[hook])]
+        add += [RuleInsertion(chain.key, number, expressions, at) for number, expressions in enumerate(wanted[hook])]
     return add, remove
 
 

@@ -112,7 +112,7 @@ class ObservedRuleset:
 class RulesetChange:
     """Lists the steps from one table to another. They are applied atomically, in the order of the fields."""
 
-    anew: list[str] = field(default_factory=list)  # reasons to delete and recreate the whole table, if any
+    rebuild_reasons: list[str] = field(default_factory=list)  # reasons to delete and recreate the whole table, if any
     new_sets: dict[str, SetShape] = field(default_factory=dict)
     new_counters: list[str] = field(default_factory=list)
     new_chains: dict[str, Chain] = field(default_factory=dict)
@@ -129,8 +129,8 @@ class RulesetChange:
 
     def describe(self) -> list[str]:
         """Describes the change for the log."""
-        if self.anew:
-            return [f"{reason}: the table is made anew" for reason in self.anew]
+        if self.rebuild_reasons:
+            return [f"{reason}: the table is made anew" for reason in self.rebuild_reasons]
         descriptions = self.broken()
         descriptions += [f"{len(items)} surplus elements in {name}" for name, items in self.removed_elements.items()]
         descriptions += [f"{len(items)} missing elements in {name}" for name, items in self.new_elements.items()]
@@ -142,7 +142,7 @@ class RulesetChange:
 
     def broken(self) -> list[str]:
         """Describes only the missing or altered chains and sets."""
-        if self.anew:
+        if self.rebuild_reasons:
             return []
         descriptions = [f"missing set {name}" for name in self.new_sets]
         descriptions += [f"missing chain {name}" for name in self.new_chains]
@@ -174,7 +174,7 @@ def repair(observed: ObservedRuleset, desired: Ruleset) -> RulesetChange:
     ]
     if different:
         change = repair(ObservedRuleset({}, {}), desired)
-        change.anew = different
+        change.rebuild_reasons = different
         return change
     change = RulesetChange()
     for name, shape in desired.sets.items():

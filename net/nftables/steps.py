@@ -17,11 +17,11 @@ _POLICY_CHAINS = ("ingress_", "egress_", "policy_")
 class Steps:
     """Applies edits to the desired table and collects them in a RulesetChange."""
 
-    def __init__(self, ruleset: Ruleset, ipv6_prefix: bytes = b"", *, anew: bool = False) -> None:
-        """Starts a change. Pass `anew` if the cluster's `ipv6_prefix` has changed."""
+    def __init__(self, ruleset: Ruleset, ipv6_prefix: bytes = b"", *, rebuild: bool = False) -> None:
+        """Starts a change. Pass `rebuild` if the cluster's `ipv6_prefix` has changed."""
         self._ruleset = ruleset
         self._ipv6_prefix = ipv6_prefix
-        self._anew = anew
+        self._rebuild = rebuild
         self._change = RulesetChange()
 
     def has_chain(self, name: str) -> bool:
@@ -102,7 +102,7 @@ class Steps:
 
     def finish(self) -> RulesetChange:
         self._remove_twins()
-        if self._anew:
+        if self._rebuild:
             self._make_twins()
         elif self._ipv6_prefix:
             self._advance_twins()

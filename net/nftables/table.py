@@ -82,7 +82,7 @@ class Nftables:
 
 def _requests(table: str, change: RulesetChange) -> list[Request]:
     requests = [tables.new_table(table)]
-    if change.anew:
+    if change.rebuild_reasons:
         requests += [tables.delete_table(table), tables.new_table(table)]
     for number, (name, shape) in enumerate(change.new_sets.items(), start=1):
         requests.append(tables.new_set(table, name, shape, number))

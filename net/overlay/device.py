@@ -147,11 +147,11 @@ class OverlayDevice:
         found: list[str] = []
         link = self._find(self.name)
         if link is not None:
-            anew, _ = tunnel_differences(link, *shape, settings, self.mtu_bytes)
-            if not anew and not self._change_source(link, desired):
-                anew = ["it is of another family"]
-            if anew:
-                found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in anew))
+            needs_recreation, _ = tunnel_differences(link, *shape, settings, self.mtu_bytes)
+            if not needs_recreation and not self._change_source(link, desired):
+                needs_recreation = ["it is of another family"]
+            if needs_recreation:
+                found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in needs_recreation))
                 self._netlink.execute(links.delete_link(link.number, link.name))
                 link = None
         if link is None:
@@ -163,10 +163,10 @@ class OverlayDevice:
             link = self._find(self.name)
             if link is None:
                 raise NetworkError(f"VXLAN device {self.name} vanished while it was made: is another daemon here?")
-        _, set_only = tunnel_differences(link, *shape, settings, self.mtu_bytes)
+        _, fixable = tunnel_differences(link, *shape, settings, self.mtu_bytes)
         # A loose filter is not reported, but set back: without a default route it drops the packets of outside clients.
-        if set_only or not settings.items() <= link.settings.items():
-            found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in set_only))
+        if fixable or not settings.items() <= link.settings.items():
+            found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in fixable))
             if ipv6_support.is_on(link.name):
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(

@@ -178,27 +178,27 @@ def tunnel_differences(
     link: Link, vxlan_id: int, port: int, local: str, mac: str, settings: dict[int, int], mtu: int
 ) -> tuple[list[str], list[str]]:
     """Describes the differences that require recreating the device, and those that can be fixed in place."""
-    anew = []
+    needs_recreation = []
     if link.kind != "vxlan":
-        anew.append(f"it is of kind {link.kind or 'unknown'}")
+        needs_recreation.append(f"it is of kind {link.kind or 'unknown'}")
     elif (link.vxlan_id, link.vxlan_port) != (vxlan_id, port) or not may_change_local(link.vxlan_local, local):
-        anew.append(f"it has id {link.vxlan_id}, port {link.vxlan_port}, local address {link.vxlan_local}")
+        needs_recreation.append(f"it has id {link.vxlan_id}, port {link.vxlan_port}, local address {link.vxlan_local}")
     elif link.vxlan_learning:
-        anew.append("it learns addresses")
-    set_only = []
+        needs_recreation.append("it learns addresses")
+    fixable = []
     if not link.up:
-        set_only.append("it is down")
-    if not anew and link.vxlan_local != local:
-        set_only.append(f"its local address is {link.vxlan_local or 'any'}")
+        fixable.append("it is down")
+    if not needs_recreation and link.vxlan_local != local:
+        fixable.append(f"its local address is {link.vxlan_local or 'any'}")
     if link.mac != mac:
-        set_only.append(f"its MAC is {link.mac}")
+        fixable.append(f"its MAC is {link.mac}")
     if link.mtu_bytes != mtu:
-        set_only.append(f"its MTU is {link.mtu_bytes}")
+        fixable.append(f"its MTU is {link.mtu_bytes}")
     for number, value in settings.items():
         present = link.settings.get(number)
         if present != value and (number, present) != (CONF_REVERSE_PATH_FILTER, LOOSE_FILTER):
-            set_only.append(f"{CONF_NAMES[number]} is {present}")
-    return anew, set_only
+            fixable.append(f"{CONF_NAMES[number]} is {present}")
+    return needs_recreation, fixable
 
 
 def may_change_local(present: str, wanted: str) -> bool:

@@ -33,7 +33,7 @@ GREET_KEEPALIVE_SECONDS = 25
 
 
 @dataclass
-class _Known:
+class _AppliedState:
     """Holds the last applied state of a device."""
 
     epoch: int
@@ -54,7 +54,7 @@ class WireGuard:
         self._prefix = prefix
         self._keys = keys
         self._links = WireGuardLinks(run_folder)
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _AppliedState] = {}
         self._looked_for_left = False
 
     def close(self) -> None:
@@ -112,7 +112,7 @@ class WireGuard:
         self._keys.keep_only(())
         self.problem = ""
 
-    def _mend(self, device: Device, mtu_bytes: int) -> tuple[_Known, list[str]]:
+    def _mend(self, device: Device, mtu_bytes: int) -> tuple[_AppliedState, list[str]]:
         repairs = []
         link, observed, implementation, made = self._links.ensure(device.name)
         if made:
@@ -128,7 +128,7 @@ class WireGuard:
         known = self._known.get(device.name)
         if known is None or known.number != link.number:
             implementation.came_up(device.name, device.port)
-            known = _Known(device.epoch, self._keys.public(device.epoch), link.number, implementation)
+            known = _AppliedState(device.epoch, self._keys.public(device.epoch), link.number, implementation)
         elif observed.peers.keys() != known.told.keys():
             repairs.append("its peers were changed")
         known.told = {key: peer for key, peer in known.told.items() if key in observed.peers}
@@ -136,7 +136,7 @@ class WireGuard:
         self._drop(device, known, observed)
         return known, repairs
 
-    def _tell(self, device: Device, known: _Known, *, in_use: bool) -> None:
+    def _tell(self, device: Device, known: _AppliedState, *, in_use: bool) -> None:
         """Updates the device's peers, and starts handshakes with new ones by enabling keepalives.
 
         Otherwise the first packets would wait for the handshake. Two simultaneous handshakes cancel each other, and
@@ -158,7 +158,7 @@ class WireGuard:
         self._known[device.name] = known
 
     @staticmethod
-    def _drop(device: Device, known: _Known, observed: Observed) -> None:
+    def _drop(device: Device, known: _AppliedState, observed: Observed) -> None:
         """Removes unknown peers, left by an earlier epoch or added by another program."""
         unknown_keys = [key for key in observed.peers if key not in device.peers]
         if unknown_keys:
@@ -166,7 +166,7 @@ class WireGuard:
             known.told = {key: peer for key, peer in known.told.items() if key in device.peers}
 
     @staticmethod
-    def _calm(name: str, known: _Known) -> None:
+    def _calm(name: str, known: _AppliedState) -> None:
         """Disables the keepalives that triggered the first handshakes, so that idle hosts send nothing."""
         remaining = [peer for peer in known.greeted if peer.public_key in known.told]
         if remaining:

@@ -18,7 +18,7 @@ from net.probes.mtu_plan import (
     PROBE_SECONDS_MAX,
     ROUND_SECONDS,
     SEARCH_AGAIN_SECONDS,
-    Reduced,
+    ReducedPath,
     largest_bytes,
     least_bytes,
     narrowed,
@@ -42,7 +42,7 @@ class PathMtu:
     """Probes this host's paths. `apply` receives the route MTUs by node id, only for paths with a reduced MTU."""
 
     def __init__(self, probe: Probe, sizes: Sizes, apply: Callable[[Mapping[str, int]], Awaitable[None]]) -> None:
-        self.reduced: dict[str, Reduced] = {}  # by node id
+        self.reduced: dict[str, ReducedPath] = {}  # by node id
         self._probe = probe
         self._sizes = sizes
         self._apply = apply
@@ -102,7 +102,7 @@ class PathMtu:
             self._note(host, None)
             return
         seconds = search_probe_seconds(rtt_seconds)
-        self._note(host, Reduced(await self._search(host, least, largest, seconds), now))
+        self._note(host, ReducedPath(await self._search(host, least, largest, seconds), now))
 
     async def _search(self, host: Host, through: int, swallowed: int, seconds: float) -> int:
         while tried := sections(through, swallowed):
@@ -136,7 +136,7 @@ class PathMtu:
                 nursery.start_soon(one)
         return found[0] if found else None
 
-    def _note(self, host: Host, found: Reduced | None) -> None:
+    def _note(self, host: Host, found: ReducedPath | None) -> None:
         before = self.reduced.get(host.node_id)
         if found is None:
             if before is not None:

@@ -31,7 +31,7 @@ _WIREGUARD_BLOCK_BYTES = 16  # packets are padded to a multiple of this
 
 
 @dataclass(frozen=True, slots=True)
-class Reduced:
+class ReducedPath:
     """Describes a path that cannot carry full-size packets."""
 
     packet_bytes: int  # the largest that got through

@@ -26,7 +26,7 @@ RECURRING_S_MAX = 10.0  # the grace period doubles if another suspicion ends thi
 
 
 @dataclass(slots=True)
-class _Awaited:
+class _AwaitedHost:
     since_s: float
     due_s: float  # of the next ping
     pings: int = 0
@@ -37,7 +37,7 @@ class Silence:
 
     def __init__(self) -> None:
         self.silent: set[str] = set()
-        self._awaited: dict[str, _Awaited] = {}
+        self._awaited: dict[str, _AwaitedHost] = {}
         self._round_trip_s: dict[str, float] = {}  # of the hosts that are known to answer
         self._spared: dict[str, tuple[float, float]] = {}  # until when, and for how long
 
@@ -49,7 +49,7 @@ class Silence:
     def used(self, address: str, now_s: float) -> None:
         """Notes that a packet was sent to the host, which now has to show that it is there."""
         if address not in self._awaited and len(self._awaited) < AWAITED_HOSTS_MAX:
-            self._awaited[address] = _Awaited(now_s, now_s)
+            self._awaited[address] = _AwaitedHost(now_s, now_s)
 
     def answered(self, address: str, sent_s: float, now_s: float) -> None:
         """Notes the answer to a ping that was sent at `sent_s`."""

@@ -14,7 +14,7 @@ from net.proxy.syntax import Json, extension, seconds, socket_address, some, typ
 from net.proxy.web_page import WEB_PAGE
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from proto.objects_pb2 import Endpoint, Frontend
-from spec.http.backends import Speaks, speaks
+from spec.http.backends import BackendProtocol, backend_protocol
 from spec.rollout import MILLION
 
 IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that they close at that moment would fail
@@ -65,8 +65,8 @@ def cluster_of(
         raise Lacking  # a rollback took it away
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
     meshed = port == mesh_port(target)
-    spoken = speaks(http, way)
-    if not meshed and spoken != speaks(http):
+    spoken = backend_protocol(http, way)
+    if not meshed and spoken != backend_protocol(http):
         tls = spoken.tls.SerializeToString(deterministic=True) if spoken.tls is not None else b""
         name += f"/h{1 + spoken.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
 
@@ -125,7 +125,7 @@ def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     return config | EJECTING | {"load_assignment": assignment | WHOLLY_FIRST, "outlier_detection": eager | own}
 
 
-def _direct(parts: Parts, name: str, target: Frontend, spoken: Speaks) -> Json:
+def _direct(parts: Parts, name: str, target: Frontend, spoken: BackendProtocol) -> Json:
     config = plain_cluster(parts, name, target.http, http2=spoken.http2)
     if spoken.tls is not None:
         config["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])

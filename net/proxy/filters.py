@@ -19,7 +19,7 @@ from net.proxy.syntax import Json, extension, http_filter, seconds, share, some,
 from net.proxy.table import Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
-from spec.http.backends import speaks
+from spec.http.backends import backend_protocol
 from spec.http.faults import ends_unix_ms
 from spec.http.files import files_of_route
 
@@ -59,7 +59,9 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: 
         configs |= KEEP_UNDERSCORES
     if route.body_bytes_max:
         ways = zip(targets, route.backends or [route], strict=True)
-        configs |= body_limit(route.body_bytes_max, all(speaks(target.http, way).http2 for target, way in ways))
+        configs |= body_limit(
+            route.body_bytes_max, all(backend_protocol(target.http, way).http2 for target, way in ways)
+        )
     return per_route(filters, **configs)
 
 

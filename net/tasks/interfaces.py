@@ -46,7 +46,7 @@ _MOUNTED_FOLDER = "netns"
 _INSIDE_IPV6 = (("addr_gen_mode", 1), ("accept_ra", 0), ("accept_dad", 0))
 
 
-class Surroundings(NamedTuple):
+class SharedSettings(NamedTuple):
     """Holds the settings that all tasks of a host share."""
 
     mtu_bytes: int
@@ -73,7 +73,7 @@ class TaskInterfaces:
         return self._folder / task_id
 
     def create(
-        self, task_id: str, address: str, around: Surroundings, make: Callable[[Path], None] | None = None
+        self, task_id: str, address: str, around: SharedSettings, make: Callable[[Path], None] | None = None
     ) -> Path:
         """Creates the missing parts of a task's network. Raises NetworkError, and then removes a new namespace."""
         path = self.path(task_id)
@@ -104,7 +104,7 @@ class TaskInterfaces:
             raise
         return path
 
-    def prefer_ipv6(self, task_id: str, address: str, around: Surroundings) -> None:
+    def prefer_ipv6(self, task_id: str, address: str, around: SharedSettings) -> None:
         """Ends the deprecation of a task's IPv6 address, if it has one. Raises NetworkError, OSError."""
         with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
             if around.ipv6_prefix and (answer := inside.get(links.get_link("eth0"))) is not None:
@@ -128,7 +128,7 @@ class TaskInterfaces:
                 found[path.name] = by_device.get(number, "")
         return found
 
-    def mend(self, tasks: Sequence[LocalTask], around: Surroundings) -> list[str]:
+    def mend(self, tasks: Sequence[LocalTask], around: SharedSettings) -> list[str]:
         """Recreates lost interfaces and routes of existing namespaces, and describes the repairs."""
         present = self.addresses()
         prefix = around.ipv6_prefix
@@ -243,7 +243,7 @@ class TaskInterfaces:
             ]
         _ask_all(inside, requests)
 
-    def _set_up_host(self, name: str, task_id: str, address: str, around: Surroundings) -> None:
+    def _set_up_host(self, name: str, task_id: str, address: str, around: SharedSettings) -> None:
         number = socket.if_nametoindex(name)
         settings = {
             links.CONF_FORWARDING: 1,

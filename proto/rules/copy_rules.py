@@ -11,7 +11,7 @@ import posixpath
 from dataclasses import dataclass
 
 
-class Present(enum.Enum):
+class DestinationState(enum.Enum):
     """Says what exists at a destination, after following links."""
 
     NOTHING = "nothing"
@@ -44,20 +44,20 @@ def takes_contents(source: str) -> bool:
     return source == "." or source.endswith("/.")
 
 
-def goal_of(destination: str, present: Present, name: str, folder: bool, contents: bool) -> Goal:
+def goal_of(destination: str, present: DestinationState, name: str, folder: bool, contents: bool) -> Goal:
     """Returns where a copy goes. Raises CopyRefused.
 
     `name`, `folder` and `contents` describe the source. `present` is what exists at `destination`.
     """
-    if present is Present.FOLDER:
+    if present is DestinationState.FOLDER:
         return Goal(destination, "" if contents and folder else name)
     meant_as_folder = destination.endswith(("/", "/."))
     stripped = destination.rstrip("/").removesuffix("/.") or "/"
-    if present is Present.FILE and folder:
+    if present is DestinationState.FILE and folder:
         raise CopyRefused(f"{destination} is a file, and a folder cannot be copied over it")
-    if present is Present.FILE and meant_as_folder:
+    if present is DestinationState.FILE and meant_as_folder:
         raise CopyRefused(f"{stripped} is no folder; leave the slash out to replace it")
-    if present is Present.NOTHING and meant_as_folder and not folder:
+    if present is DestinationState.NOTHING and meant_as_folder and not folder:
         raise CopyRefused(f"there is no folder {stripped}; make it first, or leave the slash out")
     return Goal(posixpath.dirname(stripped) or ("/" if stripped.startswith("/") else "."), posixpath.basename(stripped))
 

@@ -37,7 +37,7 @@ class Hosts(Protocol):
         ...
 
 
-class Asking(Protocol):
+class AnswerReceiver(Protocol):
     """Receives the answers to requests."""
 
     def answered(self, attempt: Attempt, outcome: object, seen: tuple[str | None, int]) -> None:
@@ -49,7 +49,7 @@ class Asking(Protocol):
 class Task:
     """Tracks one operation of one client, from its first attempt to its outcome."""
 
-    client: Asking
+    client: AnswerReceiver
     request_id: str
     kind: Kind
     register: str

@@ -1,8 +1,8 @@
 """Simulates unreliable connections between members, one per direction as in raft/transport.py.
 
-A connection keeps messages in order unless `Weather.disorder` is set. When it breaks, messages in flight are lost or
-arrive after those of the next connection. A sender does not notice a blocked connection: its messages are dropped, or
-held and delivered together later.
+A connection keeps messages in order unless `NetworkConditions.disorder` is set. When it breaks, messages in flight
+are lost or arrive after those of the next connection. A sender does not notice a blocked connection: its messages are
+dropped, or held and delivered together later.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from dataclasses import dataclass, replace
 from raft.codec import decode, encode
 from raft.messages import Message, SnapshotChunk
 from raft.simulation.events import Events
-from raft.simulation.plan import Weather
+from raft.simulation.plan import NetworkConditions
 
 LATE_SECONDS_MAX = 1.5
 PAST_MAX = 4000
 
 
 @dataclass
-class _Way:
+class _LinkState:
     up: bool = False
     number: int = 0  # counts the connections
     last_at: float = 0.0
@@ -37,7 +37,7 @@ class Network:
         self,
         events: Events,
         dice: random.Random,
-        weather: Weather,
+        weather: NetworkConditions,
         codec: bool,
         counts: Counter[str],
         arrive: Callable[[str, str, Message], None],
@@ -50,7 +50,7 @@ class Network:
         self._arrive = arrive
         self._changed = changed
         self._counts = counts
-        self._ways: dict[tuple[str, str], _Way] = {}
+        self._ways: dict[tuple[str, str], _LinkState] = {}
         self._past: deque[tuple[str, str, Message]] = deque(maxlen=PAST_MAX)
 
     def is_up(self, sender: str, receiver: str) -> bool:
@@ -88,7 +88,7 @@ class Network:
 
     def heal(self) -> None:
         """Ends all network faults."""
-        self.weather = Weather()
+        self.weather = NetworkConditions()
         for way in self._ways.values():
             way.blocked_until = 0.0
 
@@ -130,7 +130,7 @@ class Network:
             again = at + dice.random() * LATE_SECONDS_MAX * dice.random()
             self._events.at(again, self._deliver, way, way.number, sender, receiver, message)
 
-    def _deliver(self, way: _Way, number: int, sender: str, receiver: str, message: Message) -> None:
+    def _deliver(self, way: _LinkState, number: int, sender: str, receiver: str, message: Message) -> None:
         if way.number != number:
             # The connection broke, but half of its messages had already reached the receiver's buffers.
             if self._dice.random() < 0.5:
@@ -142,10 +142,10 @@ class Network:
             return
         self._arrive(sender, receiver, message)
 
-    def _way(self, sender: str, receiver: str) -> _Way:
+    def _way(self, sender: str, receiver: str) -> _LinkState:
         way = self._ways.get((sender, receiver))
         if way is None:
-            way = self._ways[sender, receiver] = _Way()
+            way = self._ways[sender, receiver] = _LinkState()
         return way
 
 

@@ -44,7 +44,7 @@ class Fault:
 
 
 @dataclass(frozen=True)
-class Weather:
+class NetworkConditions:
     """Describes the network conditions: the range of delays, and the probability of each fault per message."""
 
     delay_seconds: tuple[float, float] = (0.0005, 0.004)
@@ -60,7 +60,7 @@ class Plan:
     names: str
     voters: int  # how many of `names` vote at the start
     settings: dict[str, int]
-    weather: Weather
+    weather: NetworkConditions
     drift: dict[str, float]  # clock rate by member
     large_share: float
     poison_share: float
@@ -103,7 +103,7 @@ def plan_of(seed: int, without: Collection[str] = (), only: Collection[int] | No
         "applied_turn_max": dice.choice((1, 3, 1024)),
         "proposals_turn_max": dice.choice((1, 8, 512)),
     }
-    weather = Weather(
+    weather = NetworkConditions(
         dice.choice(((0.001, 0.05), (0.001, 0.3), (0.02, 0.15))),
         dice.choice((0.005, 0.03, 0.15)),
         dice.choice((0.02, 0.2)),
@@ -153,9 +153,9 @@ def positions_of(plan: Plan) -> tuple[int, ...]:
     return tuple(position for position, fault in enumerate(whole) if fault in plan.faults)
 
 
-def _weather(drawn: Weather, classes: Collection[str]) -> Weather:
-    calm = Weather()
-    return Weather(
+def _weather(drawn: NetworkConditions, classes: Collection[str]) -> NetworkConditions:
+    calm = NetworkConditions()
+    return NetworkConditions(
         drawn.delay_seconds if "delay" in classes else calm.delay_seconds,
         drawn.loss if "loss" in classes else 0.0,
         drawn.repetition if "repetition" in classes else 0.0,

@@ -11,7 +11,7 @@ RUNS_MAX = 150
 
 
 @dataclass(frozen=True)
-class Shrunk:
+class ShrinkResult:
     """Holds the omitted classes (`without`), the remaining faults (`only`) and the resulting violation."""
 
     without: tuple[str, ...]
@@ -23,7 +23,7 @@ class Shrunk:
         return plan_of(seed, self.without, self.only)
 
 
-def shrink(seed: int, violation_of: Callable[[Plan], str], runs_max: int = RUNS_MAX) -> Shrunk:
+def shrink(seed: int, violation_of: Callable[[Plan], str], runs_max: int = RUNS_MAX) -> ShrinkResult:
     """Minimises a seed's faults. Raises ValueError if the seed does not fail.
 
     `violation_of` runs a plan, and returns its violation or an empty string.
@@ -43,11 +43,11 @@ class _Search:
         if not self._violation:
             raise ValueError(f"seed {seed} does not fail")
 
-    def result(self) -> Shrunk:
+    def result(self) -> ShrinkResult:
         self._leave_out_classes()
         self._leave_out_faults()
         self._leave_out_classes()
-        return Shrunk(self._without, self._only, self._violation, self._runs)
+        return ShrinkResult(self._without, self._only, self._violation, self._runs)
 
     def _fails(self, without: tuple[str, ...], only: tuple[int, ...]) -> bool:
         if self._runs >= self._runs_max:

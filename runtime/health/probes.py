@@ -35,7 +35,7 @@ Execute = Callable[[Sequence[str], int], Awaitable[tuple[int, bytes]]]
 
 
 @dataclass(frozen=True)
-class Way:
+class ProbeTarget:
     """Describes how to reach a task. `address` is the host name used in requests."""
 
     address: str
@@ -47,7 +47,7 @@ class Way:
 async def run_probe(
     kind: Kind,
     probe: Probe,
-    way: Way,
+    way: ProbeTarget,
     note: Callable[[ProbeState, str], None],
     state: ProbeState | None = None,
     holds: bool = True,
@@ -74,7 +74,7 @@ async def run_probe(
         await trio.sleep(probe_plan.wait_ms(kind, pace, state) / 1000)
 
 
-async def probe_once(probe: Probe, way: Way, timeout_ms: int) -> str:
+async def probe_once(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
     """Returns a failure message, or "" on success. Propagates containerd's NotFound and Unavailable."""
     message = f"no answer within {timeout_ms} ms"
     # `execute` applies its own timeout, because it can tell a slow command from a slow containerd.
@@ -94,7 +94,7 @@ async def probe_once(probe: Probe, way: Way, timeout_ms: int) -> str:
     return f"{_what(probe)}: {message}"[:WORDS_CHARACTERS_MAX] if message else ""
 
 
-async def _probe(probe: Probe, way: Way, timeout_ms: int) -> str:
+async def _probe(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
     if probe.exec:
         code, output = await way.execute(probe.exec, timeout_ms)
         text = output.decode(errors="replace").strip()
@@ -107,7 +107,7 @@ async def _probe(probe: Probe, way: Way, timeout_ms: int) -> str:
     return ""
 
 
-async def _http(probe: Probe, way: Way, plain: trio.abc.Stream) -> str:
+async def _http(probe: Probe, way: ProbeTarget, plain: trio.abc.Stream) -> str:
     settings = probe.http
     stream: trio.abc.Stream = http_get.secured(plain) if settings.tls else plain
     headers = [(header.name, header.value) for header in settings.headers]
@@ -117,7 +117,7 @@ async def _http(probe: Probe, way: Way, plain: trio.abc.Stream) -> str:
     return "" if low <= status <= high else f"HTTP {status}"
 
 
-async def _grpc(probe: Probe, way: Way, plain: trio.abc.Stream) -> str:
+async def _grpc(probe: Probe, way: ProbeTarget, plain: trio.abc.Stream) -> str:
     from runtime.health import grpc as grpc_health  # h2 takes some megabytes, and few tasks need it
 
     settings = probe.grpc

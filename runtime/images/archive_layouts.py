@@ -30,7 +30,7 @@ class Members(Protocol):
 
 
 @dataclass(frozen=True)
-class Found:
+class ArchiveImage:
     """Describes an image found in an archive."""
 
     name: str
@@ -39,7 +39,7 @@ class Found:
     members: dict[str, str]  # layer's digest -> member's name
 
 
-def images(archive: Members, name: str | None, architecture: str) -> list[Found]:
+def images(archive: Members, name: str | None, architecture: str) -> list[ArchiveImage]:
     """Returns the archive's images. Raises InvalidImage, WrongArchitecture, or InvalidRequest for a bad name.
 
     `name` replaces the archive's own, and then the archive may hold one image only.
@@ -61,7 +61,7 @@ def images(archive: Members, name: str | None, architecture: str) -> list[Found]
     return [replace(image, name=normalise_reference(image.name)) for image in found]
 
 
-def _from_layout(archive: Members, architecture: str) -> list[Found]:
+def _from_layout(archive: Members, architecture: str) -> list[ArchiveImage]:
     index = image_model.parse_document(archive.document("index.json"), "index.json")
     entries = index.get("manifests")
     if not isinstance(entries, list) or len(entries) > IMAGES_MAX:
@@ -107,7 +107,7 @@ def _docker_tags(archive: Members) -> dict[str, list[str]]:
     return tags
 
 
-def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_left: int) -> Found:
+def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_left: int) -> ArchiveImage:
     """Follows indexes within the index down to a manifest for this host."""
     blob = image_model.parse_blob(entry, "an entry of the index")
     data = _checked_document(archive, blob)
@@ -123,7 +123,7 @@ def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_
     manifest = image_model.parse_manifest(data, blob.media_type)
     documents = {manifest.digest: data, manifest.config.digest: _checked_document(archive, manifest.config)}
     members = {layer.digest: _member(layer.digest) for layer in manifest.layers}
-    return Found("", manifest, documents, members)
+    return ArchiveImage("", manifest, documents, members)
 
 
 def _is_exported(archive: Members, entry: dict[str, Any]) -> bool:
@@ -159,7 +159,7 @@ def _docker_entries(archive: Members) -> list[dict[str, Any]]:
     return [entry for entry in entries if isinstance(entry, dict)]
 
 
-def _from_docker(archive: Members) -> list[Found]:
+def _from_docker(archive: Members) -> list[ArchiveImage]:
     """Reads a `docker save` archive, which lists layers by path, and builds the manifests that containerd needs."""
     found = []
     for entry in _docker_entries(archive):
@@ -179,7 +179,7 @@ def _from_docker(archive: Members) -> list[Found]:
         documents = {manifest.digest: data, digest: config_data}
         members = {layer.digest: path for layer, path in zip(layers, paths, strict=True)}
         names = [name for name in entry.get("RepoTags") or [] if isinstance(name, str)] or [""]
-        found += [Found(name, manifest, documents, members) for name in names]
+        found += [ArchiveImage(name, manifest, documents, members) for name in names]
     return found
 
 

@@ -92,7 +92,7 @@ async def opened(path: Path, folder: Path, unpacked: Callable[[int], None] | Non
         yield Archive(file, await trio.to_thread.run_sync(_index, file))
 
 
-def check(archive: Archive, name: str | None, architecture: str) -> list[archive_layouts.Found]:
+def check(archive: Archive, name: str | None, architecture: str) -> list[archive_layouts.ArchiveImage]:
     """Verifies every blob and returns the images that this host can run."""
     images = archive_layouts.images(archive, name, architecture)
     verified: set[tuple[str, Blob, str]] = set()

@@ -226,7 +226,7 @@ def _check_size(blob: Blob, come_bytes: int, whole: bool = False) -> None:
         raise InvalidImage(f"blob {blob.digest} has {come_bytes} bytes instead of {blob.size_bytes}")
 
 
-class _Ahead:
+class _ReadAhead:
     """Buffers chunks that another task fetches. A fetch error is raised after the buffered chunks."""
 
     def __init__(self) -> None:
@@ -241,7 +241,7 @@ class _Ahead:
             except Exception as error:
                 self.failure = error
 
-    def __aiter__(self) -> _Ahead:
+    def __aiter__(self) -> _ReadAhead:
         return self
 
     async def __anext__(self) -> bytes:
@@ -254,9 +254,9 @@ class _Ahead:
 
 
 @contextlib.asynccontextmanager
-async def _read_ahead(chunks: AsyncIterator[bytes]) -> AsyncIterator[_Ahead]:
+async def _read_ahead(chunks: AsyncIterator[bytes]) -> AsyncIterator[_ReadAhead]:
     """Prefetches chunks in the background. Errors from either side propagate unwrapped."""
-    ahead = _Ahead()
+    ahead = _ReadAhead()
     consumer_error: Exception | None = None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ahead.fetch, chunks)

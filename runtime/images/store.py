@@ -22,7 +22,7 @@ from runtime.errors import AlreadyExists, InvalidImage, NoSpace, NotFound, Runti
 from runtime.images import archives as archive
 from runtime.images import files as image_files
 from runtime.images import manifests as image_model
-from runtime.images.archive_layouts import Found
+from runtime.images.archive_layouts import ArchiveImage
 from runtime.images.content import ContentStore
 from runtime.images.manifests import Blob, Manifest
 from runtime.images.names import normalise_reference, with_digest
@@ -271,7 +271,7 @@ class ImageStore:
             return await self._content.read_document(digest)
         return await _fetch_document(digest, fetch)
 
-    async def _store(self, image: Found, opened: archive.Archive, lease: str) -> None:
+    async def _store(self, image: ArchiveImage, opened: archive.Archive, lease: str) -> None:
         labels = image_model.owner_labels(image.manifest, _config_of(image))
         for layer in image.manifest.layers:
             chunks = from_thread(opened.chunks(opened.part(image.members[layer.digest])))
@@ -373,7 +373,7 @@ async def _twice(take_layer: Callable[[], Awaitable[None]]) -> None:
         await take_layer()
 
 
-def _config_of(image: Found) -> ImageConfig:
+def _config_of(image: ArchiveImage) -> ImageConfig:
     return image_model.parse_config(image.documents[image.manifest.config.digest])
 
 

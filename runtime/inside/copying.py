@@ -31,7 +31,7 @@ _ERROR_MESSAGES = {
 }
 
 
-class Copying:
+class CopyRunner:
     """Runs up to COPIES_MAX copies at once on a host, and refuses any more."""
 
     def __init__(self, runtime: Runtime) -> None:

@@ -14,7 +14,7 @@ from proto.formats.tar_in import Incoming, Unpacking
 from proto.formats.tar_out import Packing
 from proto.hands_pb2 import CopySource, CopyTarget
 from proto.process.umask import usual_umask
-from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of
+from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of
 from runtime.in_root import open_in_root
 from runtime.inside.file_owner import creating_as
 from runtime.oci.id_map import IdMap
@@ -68,23 +68,23 @@ class ContainerFiles:
     def _goal(self, target: CopyTarget) -> Goal:
         path, present = self._led_to(_absolute(target.path))
         if not target.HasField("source"):
-            if present is not Present.FOLDER:
+            if present is not DestinationState.FOLDER:
                 raise CopyRefused(f"{target.path} is no folder; an archive is unpacked into one that exists")
             return Goal(path, "")
         source = target.source
         return goal_of(path, present, source.name, source.folder, target.contents)
 
-    def _led_to(self, path: str) -> tuple[str, Present]:
+    def _led_to(self, path: str) -> tuple[str, DestinationState]:
         """Follows symlinks in the last component, and returns the final path and its file type."""
         for _ in range(LINKS_MAX):
             try:
                 descriptor = open_in_root(self.root, path, os.O_PATH | os.O_NOFOLLOW)
             except FileNotFoundError:
-                return path, Present.NOTHING
+                return path, DestinationState.NOTHING
             try:
                 mode = os.fstat(descriptor).st_mode
                 if not stat.S_ISLNK(mode):
-                    return path, Present.FOLDER if stat.S_ISDIR(mode) else Present.FILE
+                    return path, DestinationState.FOLDER if stat.S_ISDIR(mode) else DestinationState.FILE
                 path = posixpath.join(posixpath.dirname(path), os.readlink("", dir_fd=descriptor))
             finally:
                 os.close(descriptor)

@@ -31,13 +31,13 @@ class Finder:
     def __init__(self, search: log_search.Search) -> None:
         self.search = search
         self._value = _required_value(search.filters)
-        self._sieve: Sieve | None = None
+        self._sieve: Prefilter | None = None
         if search.pattern is not None and not search.invert:
-            self._sieve = Sieve(search.pattern)
+            self._sieve = Prefilter(search.pattern)
             self._value = ""
         elif self._value:
-            self._sieve = Sieve(LogPattern(self._value))
-            self._sieve_with_escapes = Sieve(LogPattern(rf"{self._value}|\\u|\x00"))
+            self._sieve = Prefilter(LogPattern(self._value))
+            self._sieve_with_escapes = Prefilter(LogPattern(rf"{self._value}|\\u|\x00"))
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
         """Returns each matching record with its parsed line, in order. Split lines must be joined already."""
@@ -69,7 +69,7 @@ class Finder:
         return line if self.search.has_fields(line.text) else None
 
 
-class Sieve:
+class Prefilter:
     """Picks from a block all records that match a pattern, and few others."""
 
     def __init__(self, pattern: LogPattern) -> None:

@@ -293,7 +293,7 @@ class TaskLogs:
         while True:
             if waits and live.taps:
                 await reader.wait()
-            elif waits and (last := await self._rounds.carry(live, stream, lambda: self._grown(task_id, live))):
+            elif waits and (last := await self._rounds.watch(live, stream, lambda: self._grown(task_id, live))):
                 await _tell(live, stream, last)
             data = await self._take(task_id, live, stream)
             if data == b"" or (data is None and first and not live.writers):  # held open but not written to

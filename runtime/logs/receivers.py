@@ -98,7 +98,7 @@ def forget(folder: Path) -> None:
         (folder / _DESCRIPTION).unlink()
 
 
-class Place:
+class SendPosition:
     """Tracks how much of a log has been sent."""
 
     def __init__(self, folder: Path) -> None:

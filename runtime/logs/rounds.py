@@ -1,7 +1,7 @@
 """Moves the output of all tasks into their logs in shared rounds.
 
 Waking a trio task and handing work to a thread costs several times as much as writing a few lines. So one epoll
-watches all FIFOs, and one call in a thread empties all that hold something. Whatever is out of the ordinary goes back
+watches all FIFOs, and one call in a thread empties all that hold something. Every special case goes back
 to the stream's own trio task (logs.py).
 """
 
@@ -17,17 +17,17 @@ import trio
 from runtime.logs.intake import TAKE_BYTES_MAX
 from runtime.logs.live import LiveLog
 
-REST_MS = 20  # between two rounds
-# Armed anew after each take, so that FIFOs are reported in the order in which they were written to.
+PAUSE_MS = 20  # between two rounds
+# Re-armed after each read, so that FIFOs are reported in the order in which they were written to.
 _ONCE = select.EPOLLIN | select.EPOLLONESHOT
 
 
 @dataclass
-class _Carried:
+class _WatchedStream:
     live: LiveLog
     stream: str
     grown: Callable[[], None]
-    given_back: trio.Event = field(default_factory=trio.Event)
+    released: trio.Event = field(default_factory=trio.Event)
     ending: bool = False  # every writer has closed
     taken: bytes = b""
     failure: Exception | None = None
@@ -39,75 +39,75 @@ class Rounds:
     def __init__(self, threads: trio.CapacityLimiter) -> None:
         self._threads = threads
         self._epoll = select.epoll()
-        self._carried: dict[int, _Carried] = {}  # by the FIFO's descriptor
+        self._watched: dict[int, _WatchedStream] = {}  # by the FIFO's descriptor
 
-    async def carry(self, live: LiveLog, stream: str, grown: Callable[[], None]) -> bytes:
-        """Logs a stream until it needs the caller: it ends, has a tap, or holds more than one take.
+    async def watch(self, live: LiveLog, stream: str, grown: Callable[[], None]) -> bytes:
+        """Logs a stream until it needs the caller: it ends, has a tap, or holds more than one read can return.
 
-        Returns what was logged last, for the taps; it may be nothing. Calls `grown` after each take.
+        Returns what was logged last, for the taps; it may be nothing. Calls `grown` after each read.
         """
         file = live.readers[stream].file
         self._epoll.register(file, _ONCE)
-        carried = self._carried[file] = _Carried(live, stream, grown)
+        watched = self._watched[file] = _WatchedStream(live, stream, grown)
         try:
-            await carried.given_back.wait()
+            await watched.released.wait()
         finally:
-            del self._carried[file]
+            del self._watched[file]
             self._epoll.unregister(file)
-            if not carried.given_back.is_set():
-                carried.given_back.set()
+            if not watched.released.is_set():
+                watched.released.set()
                 with trio.CancelScope(shield=True):  # a round may be reading the FIFO, which the caller will close
                     await live.lock.acquire()
                     live.lock.release()
-        if carried.failure is not None:
-            raise carried.failure
-        return carried.taken
+        if watched.failure is not None:
+            raise watched.failure
+        return watched.taken
 
     async def run(self) -> None:
         """Runs rounds until cancelled."""
         while True:
             if ready := self._epoll.poll(0):
                 await self._round(ready)
-                await trio.sleep(REST_MS / 1000)
+                await trio.sleep(PAUSE_MS / 1000)
             else:
                 await trio.lowlevel.wait_readable(self._epoll)
 
     async def _round(self, ready: Sequence[tuple[int, int]]) -> None:
-        due: dict[int, _Carried] = {}
+        due: dict[int, _WatchedStream] = {}
         locked: set[LiveLog] = set()
         for file, events in ready:
-            carried = self._carried[file]
-            live = carried.live
+            watched = self._watched[file]
+            live = watched.live
             if live.taps or (live not in locked and live.lock.locked()):
-                carried.given_back.set()
+                watched.released.set()
                 continue
-            due[file] = carried
-            carried.ending = events != select.EPOLLIN
+            due[file] = watched
+            watched.ending = events != select.EPOLLIN
             if live not in locked:
                 live.lock.acquire_nowait()
                 locked.add(live)
         try:
-            with contextlib.suppress(RuntimeError):  # no thread can be started: all streams go back
-                await trio.to_thread.run_sync(_take, list(due.values()), limiter=self._threads)
+            with contextlib.suppress(RuntimeError):  # no thread can be started: all streams return to their own tasks
+                await trio.to_thread.run_sync(_drain, list(due.values()), limiter=self._threads)
         finally:
             for live in locked:
                 live.lock.release()
-        for file, carried in due.items():
-            if carried.taken:
-                carried.grown()
-            leaves = carried.ending or carried.live.taps or carried.given_back.is_set()
-            if 0 < len(carried.taken) < TAKE_BYTES_MAX and not leaves:
-                carried.taken = b""
+        for file, watched in due.items():
+            if watched.taken:
+                watched.grown()
+            leaves = watched.ending or watched.live.taps or watched.released.is_set()
+            if 0 < len(watched.taken) < TAKE_BYTES_MAX and not leaves:
+                watched.taken = b""
                 self._epoll.modify(file, _ONCE)
             else:
-                carried.given_back.set()
+                watched.released.set()
 
 
-def _take(due: Sequence[_Carried]) -> None:
-    for carried in due:
+def _drain(due: Sequence[_WatchedStream]) -> None:
+    for watched in due:
         try:
-            carried.taken = carried.live.take(carried.stream)
+            watched.taken = watched.live.take(watched.stream)
         except BlockingIOError:
             continue
         except Exception as error:  # ends this task's log only
-            carried.failure = error
+            watched.failure = error

@@ -17,7 +17,7 @@ from proto.host_pb2 import LogLine
 from proto.process.backoff import Backoff
 from runtime.logs import reader as log_reader
 from runtime.logs import receivers as log_receiver
-from runtime.logs.receivers import Place, Receiver
+from runtime.logs.receivers import Receiver, SendPosition
 from runtime.logs.sending import HTTP_THREADS_MAX, Rejected, Sender, sender_to
 
 log = logging.getLogger(__name__)
@@ -120,7 +120,7 @@ class LogShipping:
                 await sender.close()
 
     async def _ship(self, task_id: str, folder: Path, shipment: Shipment, sender: Sender) -> None:
-        place = Place(folder)
+        place = SendPosition(folder)
         while True:
             changed = self._change_of(task_id)  # before reading: no change goes unseen
             lines, after = await trio.to_thread.run_sync(

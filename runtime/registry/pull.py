@@ -34,7 +34,7 @@ class Resolved:
 
 
 @dataclass(frozen=True)
-class Pulled:
+class PullResult:
     image: LoadedImage
     digest: str  # as Resolved.digest
 
@@ -96,7 +96,7 @@ class Puller:
         at_once: int = LAYERS_AT_ONCE_MAX,
         unpack: bool = True,
         proof: Proof | None = None,
-    ) -> Pulled:
+    ) -> PullResult:
         """Stores the image and, with `unpack`, unpacks it during the download.
 
         Raises RuntimeFailure. Complete layers are kept a while for a retry, except with a `proof`, when a retry could
@@ -120,7 +120,7 @@ class Puller:
             unpack=unpack,
             proof=proof,
         )
-        return Pulled(loaded, resolved.digest)
+        return PullResult(loaded, resolved.digest)
 
     async def _resolve(
         self, name: str, reference: str, source: Source, architecture: str

@@ -7,7 +7,7 @@ import re
 from urllib.parse import urlsplit
 
 from proto.http_pb2 import JwtAuth, Route
-from spec.http.fields import CONFIG, HEADERS, SECRET, SERVICE, Checked, header_problem
+from spec.http.fields import CONFIG, HEADERS, SECRET, SERVICE, CheckedTable, header_problem
 from spec.http.files import ContentOf
 from spec.http.htpasswd import read_users
 from spec.kinds import Choice, Duration, Text, TextList
@@ -75,7 +75,7 @@ def _passed_problem(name: str) -> str:
     return header_problem(name)
 
 
-_JWT = Checked(
+_JWT = CheckedTable(
     Field("keys", "keys", SECRET, "Secret with a JSON Web Key Set"),
     Field("url", "url", Text(rule=_url_problem, characters_max=2048), "Or the HTTPS address of one", needs_value=True),
     Field("ca", "ca", CONFIG, "Config with the CA of that server; default: the public ones"),
@@ -86,7 +86,7 @@ _JWT = Checked(
     apart=(("keys", "url"), ("keys", "ca"), ("keys", "refresh")),
     rule=_check_jwt,
 )
-_EXTERNAL = Checked(
+_EXTERNAL = CheckedTable(
     *SERVICE,
     Field(
         "path",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from proto.http_pb2 import PORT_PROTOCOL_HTTP1, PORT_PROTOCOL_HTTP2, BackendTls, Http, TcpRoute
-from spec.http.fields import CONFIG, NAME, TOKEN, Checked, HostName
+from spec.http.fields import CONFIG, NAME, TOKEN, CheckedTable, HostName
 from spec.kinds import Choice, Flag, Text, TextList, text_of
 from spec.problems import KeyPath
 from spec.table import Field, Part
@@ -15,20 +15,20 @@ _WITH_TLS = ("https", "h2")
 _OF_TCP = {"name", "hosts", "tcp", "tls", "port", "backends", "backend_tls", "allow_from", "idle_timeout", "access_log"}
 
 
-class Speaks(NamedTuple):
+class BackendProtocol(NamedTuple):
     http2: bool
     tls: BackendTls | None
 
 
-def speaks(http: Http, way: Any = None) -> Speaks:
+def backend_protocol(http: Http, way: Any = None) -> BackendProtocol:
     """Returns the protocol and TLS settings for reaching a service.
 
     `way` is a route, backend or mirror that leads to the service. Its settings override those of the service.
     """
     own = way.backend_tls if way is not None and way.HasField("backend_tls") else None
     if way is not None and way.protocol:
-        return Speaks(way.protocol == PORT_PROTOCOL_HTTP2, own)
-    return Speaks(http.http2, own or (http.backend_tls if http.HasField("backend_tls") else None))
+        return BackendProtocol(way.protocol == PORT_PROTOCOL_HTTP2, own)
+    return BackendProtocol(http.http2, own or (http.backend_tls if http.HasField("backend_tls") else None))
 
 
 class _Protocol(Choice):
@@ -41,7 +41,7 @@ class _Protocol(Choice):
             message.backend_tls.SetInParent()
 
 
-class _Unless(Flag):
+class _NegatedFlag(Flag):
     """Stores the negation of a flag, so that an unset field has the safe meaning."""
 
     def parse(self, value: Any) -> bool:
@@ -58,7 +58,7 @@ def _check_tls(tls: BackendTls, at: KeyPath) -> None:
         at["server_name"].refuse("must be a host name, not an address")
 
 
-_TLS = Checked(
+_TLS = CheckedTable(
     Field(
         "server_name",
         "server_name",
@@ -66,7 +66,7 @@ _TLS = Checked(
         "Sent as SNI, and required in the certificate; default: the service's name",
     ),
     Field("ca", "ca", CONFIG, "Config with the CAs to trust, in PEM; default: the public ones"),
-    Field("verify", "unverified", _Unless(), "`false` accepts any certificate"),
+    Field("verify", "unverified", _NegatedFlag(), "`false` accepts any certificate"),
     apart=(("ca", "verify"),),
     rule=_check_tls,
 )
@@ -84,7 +84,7 @@ OF_BACKEND = (
     Field("protocol", "protocol", _PROTOCOL, "As for a route"),
     Field("backend_tls", "backend_tls", Part(_TLS), "As for a route", needs_value=True),
 )
-_TCP = Checked(
+_TCP = CheckedTable(
     Field(
         "tls",
         "tls",
@@ -112,7 +112,7 @@ def passes_through(route: Any) -> bool:
     return bool(route.tcp.tls == TcpRoute.TLS_PASSTHROUGH)
 
 
-def check_tcp(table: Checked, route: Any, at: KeyPath) -> None:
+def check_tcp(table: CheckedTable, route: Any, at: KeyPath) -> None:
     """Validates a TCP route. `table` is the table of route fields."""
     if not route.HasField("tcp"):
         return
@@ -144,4 +144,4 @@ def tcp_tls(http: Http, route: Any, way: Any) -> BackendTls | None:
     """Returns the TLS settings from proxy to service on a TCP route. `way` is the route or one of its backends."""
     if passes_through(route):
         return None
-    return speaks(http if way.port in (0, http.port) else Http(), way).tls
+    return backend_protocol(http if way.port in (0, http.port) else Http(), way).tls

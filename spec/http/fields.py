@@ -21,7 +21,7 @@ class HostName(Text):
         return text_of(value).strip().lower().removesuffix(".")
 
 
-class Checked(Table):
+class CheckedTable(Table):
     """Extends a table with checks that span several keys.
 
     `needs` lists the required keys, and `apart` the groups of mutually exclusive keys. `rule` is a further check of the
@@ -60,7 +60,7 @@ class Checked(Table):
     def _among(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
         return [key for key in keys if self._by_key[key].target in fields]
 
-    def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
+    def check(self, message: Any, at: KeyPath, context: Any = None) -> None:
         fields = _set_fields(message)
         if missing := [key for key in self._needs if not self._among((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
@@ -69,7 +69,7 @@ class Checked(Table):
                 at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
         if self._rule is not None:
             self._rule(message, at)
-        super().check(message, at, whole)
+        super().check(message, at, context)
 
 
 def _set_fields(message: Any) -> set[str]:

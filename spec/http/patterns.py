@@ -8,7 +8,7 @@ from typing import Any
 
 from proto.http_pb2 import Route, UrlPattern
 from proto.rules.regular_expressions import compile_re2
-from spec.http.fields import Checked
+from spec.http.fields import CheckedTable
 from spec.kinds import Flag, Text
 from spec.problems import KeyPath
 from spec.table import Field, Parts
@@ -181,7 +181,7 @@ REDIRECTS = Field(
     "redirects",
     "redirects",
     Parts(
-        Checked(
+        CheckedTable(
             Field("pattern", "pattern", PATTERN, "Searched in the URL; with `^/`, in path and query"),
             Field("replacement", "replacement", REPLACEMENT, "Replaces each match; `$1` or `${name}` is a group"),
             Field("permanent", "permanent", Flag(), "301 or 308 instead of 302 or 307"),

@@ -20,7 +20,7 @@ from spec.http.fields import (
     SECRET,
     SERVICE,
     TOKEN,
-    Checked,
+    CheckedTable,
     HostName,
     not_empty,
 )
@@ -85,36 +85,38 @@ def _check_rate(limit: Any, at: KeyPath) -> None:
         at["burst"].refuse("must be at least as large as requests")
 
 
-_TLS = Checked(
+_TLS = CheckedTable(
     Field("issuer", "issuer", Text(LABEL, what="a name"), "`letsencrypt`, `cluster`, or the name of an issuer"),
     Field("certificate", "certificate", SECRET, "Secret with the chain in PEM"),
     Field("key", "key", SECRET, "Secret with the key, unless it is in `certificate`"),
     apart=(("issuer", "certificate"), ("issuer", "key")),
     rule=_check_tls,
 )
-_BACKEND = Checked(
+_BACKEND = CheckedTable(
     *SERVICE,
     *OF_BACKEND,
     Field("weight", "weight", Integer(0, MILLION), "Relative share of the requests; default: 1"),
     Field("request_headers", "request_headers", _CHANGES, "Header changes for this backend"),
     needs=("service",),
 )
-_MIRROR = Checked(*SERVICE, *OF_BACKEND, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",))
-_REDIRECT = Checked(
+_MIRROR = CheckedTable(
+    *SERVICE, *OF_BACKEND, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",)
+)
+_REDIRECT = CheckedTable(
     Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
     *_URL,
     Field("port", "port", PORT, "New port"),
     Field("status", "status", Choice({str(code): code for code in (301, 302, 303, 307, 308)}), "Default: 302"),
     apart=(("path", "prefix"),),
 )
-_REWRITE = Checked(
+_REWRITE = CheckedTable(
     *_URL,
     Field("pattern", "pattern", PATTERN, "[Regular expression](route-patterns.md) that is searched in the path"),
     Field("replacement", "replacement", REPLACEMENT, "Replaces each match; may end in a query"),
     apart=(("path", "prefix", "pattern"),),
     rule=_check_rewrite,
 )
-_RESPOND = Checked(
+_RESPOND = CheckedTable(
     Field("status", "status", Integer(200, 599), "Status code"),
     Field("text", "text", Text(), "Plain text"),
     Field("page", "page", CONFIG, "Config with an HTML page"),
@@ -128,7 +130,7 @@ _RETRIES = Table(
     Field("timeout", "timeout_ms", TIME, "For each try"),
     Field("back_off", "back_off_ms", TIME, "Base of the random, growing wait between tries; default: 25ms"),
 )
-_RATE = Checked(
+_RATE = CheckedTable(
     Field("requests", "requests", Integer(1, 10**9), "Requests in each period"),
     Field("per", "per_ms", Duration(1000, DAY_MS), "The period; default: 1s"),
     Field("burst", "burst", Integer(1, 10**9), "Requests at once after a pause; default: `requests`"),
@@ -145,7 +147,7 @@ _RATE = Checked(
 _ORIGIN = Text(
     rf"\*|https?://(?:\*\.)?{NAME}(?::[0-9]{{1,5}})?", "https://example.com", what="an origin", rule=not_empty
 )
-_CORS = Checked(
+_CORS = CheckedTable(
     Field("origins", "origins", TextList(_ORIGIN, count_max=64), "Such as `https://*.example.com`, or `*`"),
     Field("methods", "methods", METHODS, "Allowed methods"),
     Field("headers", "headers", TextList(HEADER, count_max=64), "Allowed request headers"),
@@ -155,12 +157,12 @@ _CORS = Checked(
     needs=("origins",),
     rule=_check_cors,
 )
-_ERROR_PAGE = Checked(
+_ERROR_PAGE = CheckedTable(
     Field("statuses", "statuses", _STATUSES, "Status codes, of the proxy or the service"),
     Field("page", "page", CONFIG, "Config with an HTML page"),
     needs=("statuses", "page"),
 )
-_TRANSCODE = Checked(
+_TRANSCODE = CheckedTable(
     Field("descriptors", "descriptors", CONFIG, "Config from `protoc --include_imports --descriptor_set_out`"),
     Field("services", "services", TextList(count_max=64), "Full names of gRPC services"),
     needs=("descriptors", "services"),
@@ -220,7 +222,7 @@ _HOST = HostName(
     characters_max=253,
     rule=_host_problem,
 )
-ROUTE: Checked = Checked(
+ROUTE: CheckedTable = CheckedTable(
     Field("name", "name", Text(LABEL, "api", what="a name"), "Name in lists and metrics; default: its number"),
     Field(
         "hosts",

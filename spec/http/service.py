@@ -7,11 +7,11 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto.http_pb2 import Http, Route
-from spec.http.backends import OF_SERVICE, speaks
-from spec.http.fields import HEADER, PATH, PORT, TOKEN, Checked
+from spec.http.backends import OF_SERVICE, backend_protocol
+from spec.http.fields import HEADER, PATH, PORT, TOKEN, CheckedTable
 from spec.http.files import check_authorities, check_contents
 from spec.http.routes import CALLS, METHODS, ROUTE, SHARE, TIME, forwards, match_of, match_text
-from spec.kinds import Choice, Flag, Integer, Own, Text, TextList
+from spec.kinds import Choice, Custom, Flag, Integer, Text, TextList
 from spec.problems import KeyPath, Path
 from spec.table import Field, Part, Parts, Table
 
@@ -27,7 +27,7 @@ ANY_HOST = "*"
 HASHING = (Http.BALANCE_RING_HASH, Http.BALANCE_MAGLEV)
 _COUNT = Integer(1, 1_000_000)
 _CALLER = Text(r"(?:[a-z0-9_-]+/){0,2}(?:[a-z0-9_-]+|\*)", "web, shop/web or shop/*", what="a service")
-_RULE = Checked(
+_RULE = CheckedTable(
     Field("from", "callers", TextList(_CALLER), "`SERVICE`, `APP/SERVICE` or `TENANT/APP/SERVICE`; `*` is any service"),
     Field("methods", "methods", METHODS, "Default: all"),
     Field("paths", "paths", TextList(PATH, count_max=64), "Path prefixes; default: all"),
@@ -82,12 +82,14 @@ def _shown(route: Route) -> str:
     return f"{','.join(hosts_of(route))} {match_text(route)}"
 
 
-def _imported(*types: str) -> Own:
+def _imported(*types: str) -> Custom:
     """Returns the kind for an import key, which cli/compose/routes must already have replaced with routes."""
-    return Own(lambda value, http, at: at.refuse("is only known in Compose files"), schema={"type": [*types, "object"]})
+    return Custom(
+        lambda value, http, at: at.refuse("is only known in Compose files"), schema={"type": [*types, "object"]}
+    )
 
 
-TABLE = Checked(
+TABLE = CheckedTable(
     Field("port", "port", PORT, "Port on which the tasks serve HTTP. Only a change of this key replaces them"),
     *OF_SERVICE,
     Field(
@@ -168,9 +170,9 @@ def targets_of(route: Route, own: str) -> Iterator[tuple[Path, str, int]]:
         yield ("auth", "external"), route.external_auth.service, route.external_auth.port
 
 
-def _check_in_app(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
-    http = whole.spec.http
+def _check_in_app(context: Any, at: KeyPath) -> None:
+    spec = context.spec
+    http = context.spec.http
     if not spec.networks:
         at.refuse("needs a network; it cannot be combined with network_mode")
     if http.HasField("mesh") and any(
@@ -179,9 +181,9 @@ def _check_in_app(whole: Any, at: KeyPath) -> None:
         at["mesh"].refuse(f"cannot protect port {http.port} while it is published; use a route instead of ports")
     for index, rule in enumerate(http.mesh.allow):
         for name in (caller for caller in rule.callers if caller != "*" and "/" not in caller):
-            if name not in whole.app.services or not whole.app.services[name].http.HasField("mesh"):
+            if name not in context.app.services or not context.app.services[name].http.HasField("mesh"):
                 at["mesh"]["allow"][index].refuse(f"names {name!r}, which is not a service of the app with mesh")
-    contents = {(file.kind, file.name): file.content for file in whole.app.files}
+    contents = {(file.kind, file.name): file.content for file in context.app.files}
     names: set[str] = set()
     check_authorities(http, lambda file: contents.get((file.kind, file.name)), at)
     for index, route in enumerate(http.routes[:ROUTES_MAX]):
@@ -189,13 +191,13 @@ def _check_in_app(whole: Any, at: KeyPath) -> None:
         if (name := route_name(route, index)) in names:
             place.refuse(f"has the name {name} of another route")
         names.add(name)
-        _check_targets(whole, route, place)
+        _check_targets(context, route, place)
         check_contents(route, lambda file: contents.get((file.kind, file.name)), place)
 
 
-def _check_targets(whole: Any, route: Route, at: KeyPath) -> None:
-    for key, name, port in targets_of(route, whole.name):
-        other = whole.app.services.get(name)
+def _check_targets(context: Any, route: Route, at: KeyPath) -> None:
+    for key, name, port in targets_of(route, context.name):
+        other = context.app.services.get(name)
         if other is None or not other.networks:
             at.below(key).refuse(f"names {name!r}, which is not a service of the app with a network")
         elif not port and not other.http.port:
@@ -207,12 +209,12 @@ def _check_targets(whole: Any, route: Route, at: KeyPath) -> None:
 
 
 def _protocol_problem(route: Route, way: Any, name: str, http: Http) -> str:
-    if (route.grpc_web or route.HasField("transcode")) and not speaks(http, way).http2:
+    if (route.grpc_web or route.HasField("transcode")) and not backend_protocol(http, way).http2:
         return f"translates to gRPC: set x-fairway.http.protocol of {name} to grpc"
     if http.HasField("mesh") and way.port in (0, http.port):
         if route.HasField("tcp"):
             return f"is a TCP route to port {http.port} of {name}, which only HTTP through the mesh reaches"
-        if speaks(http, way) != speaks(http):
+        if backend_protocol(http, way) != backend_protocol(http):
             return f"reaches port {http.port} of {name} through the mesh, by the protocol that {name} itself names"
     return ""
 

@@ -16,7 +16,7 @@ from spec.lifecycle import HOOK
 from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 from spec.volumes.backup_recipes import RECIPES
-from spec.volumes.storage import DRIVERS, STORAGE, Can, driver_of
+from spec.volumes.storage import DRIVERS, STORAGE, DriverCapability, driver_of
 
 # Kinds of snapshots in a repository.
 LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
@@ -119,7 +119,7 @@ def _check_volume(volume: Any, at: KeyPath) -> None:
         )
     elif volume.driver_options:
         at["backup"].refuse("does not apply to a volume that driver_opts mount from elsewhere; back it up there")
-    elif driver is not None and Can.FILES not in driver.can:
+    elif driver is not None and DriverCapability.FILES not in driver.can:
         at["backup"].refuse(f"does not apply to the driver {volume.storage.driver}, which holds no files")
 
 

@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_digest
 from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
 from spec import formatting, values
-from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
+from spec.kinds import Custom, Flag, Integer, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import KeyPath
 from spec.table import EXTENSION, Field
 from spec.volumes.remote_options import shown_options
@@ -197,7 +197,7 @@ def format_mount(mount: objects.Mount) -> str:
     return f"{kind} {source}{mount.target}{' (read only)' if mount.read_only else ''}{extra}"
 
 
-class Mounts(Own):
+class Mounts(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         was, now = ({format_mount(mount) for mount in side or ()} for side in (old, new))
         reasons = [f"{label} {mount} removed" for mount in sorted(was - now)]
@@ -290,7 +290,7 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
     return fill
 
 
-class Files(Own):
+class Files(Custom):
     """Validates and compares a container's secrets and configs, which share one field."""
 
     def __init__(self) -> None:
@@ -349,20 +349,20 @@ def _check_files(value: Any, at: KeyPath) -> None:
         targets.add(file.target)
 
 
-def _check_targets(whole: Any, at: KeyPath) -> None:
+def _check_targets(context: Any, at: KeyPath) -> None:
     """Rejects secrets and configs that have the same target as a mount."""
-    mounted = {mount.target for mount in whole.spec.container.mounts}
-    for file in whole.spec.container.files:
+    mounted = {mount.target for mount in context.spec.container.mounts}
+    for file in context.spec.container.files:
         if file.target in mounted:
             _of_file(at, file).refuse(f"has two mounts at {file.target}")
 
 
-def _check_volume_names(whole: Any, at: KeyPath) -> None:
-    for mount in whole.spec.container.mounts:
-        if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in whole.app.volumes:
+def _check_volume_names(context: Any, at: KeyPath) -> None:
+    for mount in context.spec.container.mounts:
+        if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in context.app.volumes:
             at.refuse(f"names the volume {mount.source!r}, which the file does not define under volumes")
         elif mount.kind == objects.Mount.KIND_VOLUME and mount.source:
-            device = whole.app.volumes[mount.source].storage.driver == BLOCK
+            device = context.app.volumes[mount.source].storage.driver == BLOCK
             if device and (mount.subpath or not mount.target.startswith("/dev/")):
                 at.refuse(f"the volume {mount.source!r} is a device; mount it below /dev, without a subpath")
 
@@ -416,20 +416,20 @@ MOUNTS = (
     Field(
         "tmpfs",
         "",
-        Own(lambda value, spec, at: _tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
+        Custom(lambda value, spec, at: _tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
         "As in Docker: without `size`, up to half of the host's memory, which counts against the task's limit. `size` "
         "takes no percentage",
     ),
     Field(
         "secrets",
         "",
-        Own(_file_reader("secrets"), schema=_FILES),
+        Custom(_file_reader("secrets"), schema=_FILES),
         "See [secrets](secrets.md)",
     ),
     Field(
         "configs",
         "",
-        Own(_file_reader("configs"), schema=_FILES),
+        Custom(_file_reader("configs"), schema=_FILES),
         "See [configs](secrets.md)",
     ),
     Field("secrets", "container.files", Files(), label="file", rule=_check_targets),  # checks both

@@ -28,7 +28,7 @@ SEARCHING = "the cluster is looking for its data after a restore"
 POOL_NAME = r"[A-Za-z0-9][A-Za-z0-9._=-]{0,62}"
 
 
-class Can(enum.Flag):
+class DriverCapability(enum.Flag):
     """Lists driver capabilities. Without SHARE, only one host's tasks can use a volume at a time."""
 
     FILES = enum.auto()  # without it, the volume is a block device
@@ -45,24 +45,26 @@ class Can(enum.Flag):
 class DriverKind:
     """Describes a driver. `takes` lists its optional STORAGE keys, and `needs` its required ones."""
 
-    can: Can
+    can: DriverCapability
     takes: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()
 
 
-_SIZED = Can.FILES | Can.LIMIT | Can.GROW
+_SIZED = DriverCapability.FILES | DriverCapability.LIMIT | DriverCapability.GROW
 DRIVERS = {
-    LOCAL: DriverKind(Can.FILES | Can.MOVE, ("pool", "class", "owner")),
+    LOCAL: DriverKind(DriverCapability.FILES | DriverCapability.MOVE, ("pool", "class", "owner")),
     IMAGE: DriverKind(
-        _SIZED | Can.MOVE | Can.REPLICATE,
+        _SIZED | DriverCapability.MOVE | DriverCapability.REPLICATE,
         ("filesystem", "pool", "class", "copies", "interval", "lease", "owner"),
         ("size",),
     ),
     MEMORY: DriverKind(_SIZED, ("owner",), ("size",)),
-    BLOCK: DriverKind(Can.LIMIT, ("size", "pool", "class")),
-    SHARED: DriverKind(Can.FILES | Can.SHARE),
+    BLOCK: DriverKind(DriverCapability.LIMIT, ("size", "pool", "class")),
+    SHARED: DriverKind(DriverCapability.FILES | DriverCapability.SHARE),
     CSI: DriverKind(
-        _SIZED | Can.SNAPSHOT | Can.MOVE | Can.ATTACH, ("filesystem", "lease", "owner"), ("size", "plugin")
+        _SIZED | DriverCapability.SNAPSHOT | DriverCapability.MOVE | DriverCapability.ATTACH,
+        ("filesystem", "lease", "owner"),
+        ("size", "plugin"),
     ),
 }
 _SIZE_UNITS = (("g", 30), ("m", 20), ("k", 10), ("", 0))
@@ -131,14 +133,14 @@ def settled(storage: Storage) -> Storage:
     return found
 
 
-def capabilities(storage: Storage) -> Can:
+def capabilities(storage: Storage) -> DriverCapability:
     own = DRIVERS[driver_of(storage)].can
-    return own | Can.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else own
+    return own | DriverCapability.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else own
 
 
 def fails_over(storage: Storage) -> bool:
     """Returns whether another host can take the volume over, in which case its claim is a lease."""
-    return bool(storage.copies) or Can.ATTACH in capabilities(storage)
+    return bool(storage.copies) or DriverCapability.ATTACH in capabilities(storage)
 
 
 def is_incremental(storage: Storage) -> bool:

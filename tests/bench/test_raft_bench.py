@@ -55,7 +55,7 @@ def test_rounds_that_others_disturbed_are_run_again_and_the_calmest_kept(monkeyp
 
 def test_a_bar_that_is_missed_or_not_measured_fails_the_report() -> None:
     better, worse = Load(2000.0, 1.0, 2.0), Load(1000.0, 2.0, 4.0)
-    ours, etcd = measure.Found(), measure.Found()
+    ours, etcd = measure.Results(), measure.Results()
     for key in measure.LOADS:
         ours.loads[key], etcd.loads[key] = [better], [worse]
     report = measure._report(ours, etcd, [worse], [worse], dict.fromkeys(measure.LOADS, 0.0))

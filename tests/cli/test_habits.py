@@ -209,7 +209,7 @@ def test_no_dangerous_command_is_proposed_for_a_word_that_is_like_it(fairway: Fa
         assert "did you mean" not in fairway(*typed.split()).err, typed
     words = {word for command in catalogue.COMMANDS for word in command.path.split()}
     for typed in (*words, "remove", "uncordon", "undeploy", "deactivate", "unpause", "stack"):
-        assert not suggestions.DANGEROUS & set(suggestions.meant(typed, words))
+        assert not suggestions.DANGEROUS & set(suggestions.close_matches(typed, words))
 
 
 @pytest.mark.parametrize("phrase", [*foreign_words.SAME, *foreign_words.HINTS, *foreign_words.REWRITTEN])

@@ -148,7 +148,7 @@ def test_a_set_of_another_shape_or_a_chain_with_another_hook_makes_the_table_ane
     assert not repair(replace(table.observe(), shapes=wanted.sets, hooks=hooks), wanted)
     for others in ({"shapes": {"gone": SetShape(TYPE_MARK, 4)}}, {"hooks": {**hooks, "forward": None}}):
         change = repair(replace(table.observe(), **others), wanted)
-        assert len(change.anew) == 1
+        assert len(change.rebuild_reasons) == 1
         assert change.new_sets == wanted.sets and change.new_chains == wanted.chains
         assert not change.removed_elements and not change.removed_chains
         assert "anew" in change.describe()[0]

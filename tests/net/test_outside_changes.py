@@ -11,11 +11,11 @@ import pytest
 
 from net.netlink.pyroute2 import LinkEvents, encode, fibmsg, ifaddrmsg, ifinfmsg, ndmsg, rtmsg, rtnl
 from net.netlink.routes import PROTOCOL
-from net.outside_changes_plan import Ours, concerns, may_concern
+from net.outside_changes_plan import OwnDevices, concerns, may_concern
 from tests.net.one_host import DESIRED
 from tests.net.world import HostProcess, succeeds, wait_until
 
-OURS = Ours("fw", 7, {4321})
+OURS = OwnDevices("fw", 7, {4321})
 UP = 1
 
 

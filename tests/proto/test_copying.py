@@ -13,10 +13,10 @@ import pytest
 
 from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, DEPTH_MAX, Packing
-from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
+from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of, takes_contents
 from tests.open_files import open_files
 
-NOTHING, FILE, FOLDER = Present.NOTHING, Present.FILE, Present.FOLDER
+NOTHING, FILE, FOLDER = DestinationState.NOTHING, DestinationState.FILE, DestinationState.FOLDER
 
 
 @pytest.mark.parametrize(
@@ -33,14 +33,16 @@ NOTHING, FILE, FOLDER = Present.NOTHING, Present.FILE, Present.FOLDER
         ("/", FOLDER, False, True, Goal("/", "source")),
     ],
 )
-def test_where_a_copy_goes(destination: str, present: Present, folder: bool, contents: bool, goal: Goal) -> None:
+def test_where_a_copy_goes(
+    destination: str, present: DestinationState, folder: bool, contents: bool, goal: Goal
+) -> None:
     assert goal_of(destination, present, "source", folder, contents) == goal
 
 
 @pytest.mark.parametrize(
     ("destination", "present", "folder"), [("/srv/new/", NOTHING, False), ("/old", FILE, True), ("/old/", FILE, False)]
 )
-def test_what_cannot_go_anywhere_is_refused(destination: str, present: Present, folder: bool) -> None:
+def test_what_cannot_go_anywhere_is_refused(destination: str, present: DestinationState, folder: bool) -> None:
     with pytest.raises(CopyRefused):
         goal_of(destination, present, "source", folder, False)
 

@@ -22,7 +22,7 @@ from raft.simulation.checks import Violation
 from raft.simulation.cluster import Cluster
 from raft.simulation.many import results
 from raft.simulation.member import SimulatedMember
-from raft.simulation.plan import CLASSES, REAL_FILE_EVERY, Fault, Plan, Weather, plan_of, positions_of
+from raft.simulation.plan import CLASSES, REAL_FILE_EVERY, Fault, NetworkConditions, Plan, plan_of, positions_of
 from raft.simulation.run import run
 from raft.simulation.shrink import shrink
 from raft.simulation.tally import NAMES, missing
@@ -117,7 +117,7 @@ def _with_much_of_it(rule: str, plan: Plan) -> Plan:
     if rule == "fence-acks-by-term" and plan.voters == 5:
         # Late acknowledgements of a term that it led before must find the same leader again.
         comebacks = tuple(Fault(at, "comeback", plan.names[0], seconds=1.5) for at in (1.0, 4.0, 7.0))
-        return replace(plan, storm_seconds=10.0, weather=Weather(), faults=comebacks)
+        return replace(plan, storm_seconds=10.0, weather=NetworkConditions(), faults=comebacks)
     return plan
 
 

@@ -19,7 +19,7 @@ from runtime.images.manifests import Blob, host_architecture
 from runtime.model import RuntimeSettings
 from runtime.registry.address import Endpoint, Source, parse_name
 from runtime.registry.client import RegistryClient
-from runtime.registry.pull import Pulled, Puller
+from runtime.registry.pull import Puller, PullResult
 from runtime.runtime import Runtime
 from tests import registry_servers
 from tests.registry_servers import (
@@ -68,10 +68,10 @@ def pull(
     *,
     run: bool = False,
     kinds: set[str] | None = None,
-) -> Pulled:
+) -> PullResult:
     """Pulls, unpacks and (with `run`) starts the image, and removes it again; `kinds` gets its layers' media types."""
 
-    async def body(runtime: Runtime) -> Pulled:
+    async def body(runtime: Runtime) -> PullResult:
         done: dict[str, int] = {}
 
         def note(layer: Blob, come_bytes: int, here: bool) -> None:

@@ -172,7 +172,7 @@ def test_version_before_its_migration(cluster: Cluster, monkeypatch: pytest.Monk
 
 
 def test_success_without_settling(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(settling.Settling, "_needed_s", lambda *_: 0.0)
+    monkeypatch.setattr(settling.SettleTimer, "_needed_s", lambda *_: 0.0)
     monkeypatch.setattr("daemon.workloads.releases.outcome.settle_s", lambda *_: 0.0)
     with fires(cluster, Rule.WORDS, "no settled task"):
         deploy(cluster, 1)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from cli.catalogue import aliases
 from cli.catalogue.families import COMMANDS, PATHS
 from cli.failure import EXIT_USAGE, CommandFailed
-from cli.suggestions import meant
+from cli.suggestions import close_matches
 from proto.rules.roles import SHARED_KINDS, Verb
 
 # Methods for command families and generated commands. A command without its own `method` uses its family's.
@@ -56,7 +56,7 @@ def action_of(given: Sequence[str]) -> tuple[str, str]:
     length = max((count for count in range(1, len(words) + 1) if " ".join(words[:count]) in paths), default=0)
     known = [ACTIONS[path] for count in range(length, 0, -1) if (path := " ".join(words[:count])) in ACTIONS]
     if not known or " ".join(words[:length]) in _LOCAL:
-        near = meant(" ".join(words[:1]), ACTIONS)
+        near = close_matches(" ".join(words[:1]), ACTIONS)
         hint = f"did you mean {' or '.join(near)}?" if near else f"use {', '.join(verb.value for verb in Verb)}"
         raise CommandFailed(
             "auth can-i", f"{' '.join(words)!r} is no right and no command that needs one; {hint}", EXIT_USAGE

@@ -14,7 +14,7 @@ from cli.printing.jobs import is_job
 from cli.printing.releases import rollback_notes
 from cli.progress.live import Live
 from cli.progress.releases import follow_rollback, list_releases
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from cli.regions import is_not_found
 from proto import control_pb2
 from proto.objects_pb2 import Service
@@ -71,7 +71,7 @@ class RegionRollback:
                     raise KeyboardInterrupt
             for name, revision in self._restored.items():
                 tasks = control_pb2.ListTasksRequest(app=self.app, service=name, all=True)
-                following = Following(f"rollback {self.app}/{name}", tasks, revision, services={name})
+                following = FollowedRollout(f"rollback {self.app}/{name}", tasks, revision, services={name})
                 done = f"Rolled back {self.app}/{name} in {self.region}"
                 if following.follow(self.cluster, timeout_ms, Live(self.stream), done) != EXIT_OK:
                     raise KeyboardInterrupt

@@ -21,20 +21,20 @@ from proto import control_pb2, hands_pb2
 from proto.formats import tar_by_path
 from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, Packing
-from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
+from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of, takes_contents
 
 STREAM = "-"
 
 
 @dataclass(frozen=True)
-class Place:
+class CopyLocation:
     """Names the source or destination of a copy. `task` is empty for a local path."""
 
     task: str
     path: str
 
     @classmethod
-    def read(cls, text: str) -> Place:
+    def read(cls, text: str) -> CopyLocation:
         """Parses an argument as Docker does: it is TASK:PATH if it has a colon and does not start like a local path."""
         task, colon, path = text.partition(":")
         if not colon or text.startswith(("/", ".")) or Path(text).is_absolute():
@@ -45,14 +45,14 @@ class Place:
 
 
 def cp(options: argparse.Namespace) -> int:
-    source, destination = Place.read(options.source), Place.read(options.destination)
+    source, destination = CopyLocation.read(options.source), CopyLocation.read(options.destination)
     if bool(source.task) == bool(destination.task):
         message = "one of SOURCE and DESTINATION must be TASK:PATH, and the other a path here or -"
         raise CommandFailed("cp", message, EXIT_USAGE)
     operation = f"copy {options.source} to {options.destination}"
     cluster = connect(options)
     source, destination = (
-        Place(resolve(cluster, operation, place.task), place.path) for place in (source, destination)
+        CopyLocation(resolve(cluster, operation, place.task), place.path) for place in (source, destination)
     )
     try:
         if source.task:
@@ -79,7 +79,7 @@ class _Upload:
         self._options = options
         self._failure: Exception | None = None
 
-    def run(self, path: str, destination: Place) -> str:
+    def run(self, path: str, destination: CopyLocation) -> str:
         target = hands_pb2.CopyTarget(target=destination.task, path=destination.path, keep_owner=self._options.archive)
         chunks = self._standard_input() if path == STREAM else self._packed(path, target)
         try:
@@ -133,7 +133,7 @@ class _Download:
         self._asked = operation
         self._options = options
 
-    def run(self, source: Place, path: str) -> str:
+    def run(self, source: CopyLocation, path: str) -> str:
         request = control_pb2.CopyFromRequest(
             target=source.task, path=source.path, follow_link=self._options.follow_link
         )
@@ -150,7 +150,7 @@ class _Download:
                 path = Path(path).resolve().as_posix()
             goal = goal_of(path, _present(path), first.source.name, first.source.folder, takes_contents(source.path))
             unpacker = self._unpacking(goal)
-            unpacker.unpack(_Received(replies), first.source.name, goal.name)
+            unpacker.unpack(_ReplyReader(replies), first.source.name, goal.name)
         for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
@@ -178,7 +178,7 @@ class _Download:
         )
 
 
-class _Received:
+class _ReplyReader:
     """Wraps a stream of replies as a readable file."""
 
     def __init__(self, replies: Iterator[hands_pb2.CopyFromReply]) -> None:
@@ -188,14 +188,14 @@ class _Received:
         return next((reply.data for reply in self._replies if reply.data), b"")
 
 
-def _present(path: str) -> Present:
+def _present(path: str) -> DestinationState:
     try:
         mode = Path(path).stat().st_mode
     except OSError as error:
         if error.errno not in (errno.ENOENT, errno.ENOTDIR):
             raise
-        return Present.FILE if os.path.lexists(path.rstrip("/")) else Present.NOTHING
-    return Present.FOLDER if stat.S_ISDIR(mode) else Present.FILE
+        return DestinationState.FILE if os.path.lexists(path.rstrip("/")) else DestinationState.NOTHING
+    return DestinationState.FOLDER if stat.S_ISDIR(mode) else DestinationState.FILE
 
 
 def _amount(files: int, size_bytes: int) -> str:

@@ -36,7 +36,7 @@ def import_volume(options: argparse.Namespace) -> int:
     with _opened(operation, options.file) as file:
         with contextlib.suppress(OSError):
             target.archive_bytes = os.fstat(file.fileno()).st_size
-        sending = _Sending(target, file)
+        sending = _ArchiveSender(target, file)
         cluster = connect(options)
         if options.replace:
             warn_unless_kept(cluster, options.volume, MEMORY, "its present data are replaced")
@@ -93,7 +93,7 @@ def _written(name: str) -> Iterator[BinaryIO]:
                 yield cast(BinaryIO, out)
 
 
-class _Sending:
+class _ArchiveSender:
     """Yields the archive as messages, in a gRPC thread.
 
     After a read error the stream ends without its final message, so the host discards what it received.

@@ -13,7 +13,7 @@ from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.questions import agrees, asks_first
 from proto.objects_pb2 import Volume
 from proto.trash_pb2 import (
@@ -88,7 +88,7 @@ def remove(options: argparse.Namespace) -> int:
     operation = "delete from the trash"
     if asks_first(options):
         named = [entry for entry in list_trash(cluster) if any(is_meant(entry.id, text) for text in options.ids)]
-        lines = [harmless(f"{entry.id}  {origin_of(entry)}") for entry in named]
+        lines = [escape_controls(f"{entry.id}  {origin_of(entry)}") for entry in named]
         if lines and not agrees("\n  ".join(["This cannot be undone:", *lines]) + "\nDelete?"):
             raise CommandFailed(operation, "nothing was deleted")
     reply = cluster.ask(operation).RemoveTrash(RemoveTrashRequest(ids=options.ids))

@@ -50,7 +50,7 @@ def new_record(actor: str, action: str, origin: str, tenant: str = "") -> AuditR
 
 
 @dataclass(eq=False)
-class _Waiting:
+class _PendingRecord:
     record: AuditRecord
     stored: trio.Event = field(default_factory=trio.Event)
     logged: bool = False
@@ -67,7 +67,7 @@ class Recorder:
     def __init__(self, voter: VoterContext, statvfs: Callable[[Path], os.statvfs_result]) -> None:
         self._voter = voter
         self._statvfs = statvfs
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_PendingRecord] = deque()
         self._folding = Folding()
         self._added = trio.Event()
         self._window_ends_s = float("inf")
@@ -146,7 +146,7 @@ class Recorder:
             return False
         return is_full(disk)
 
-    def _enter(self, record: AuditRecord) -> _Waiting | None:
+    def _enter(self, record: AuditRecord) -> _PendingRecord | None:
         """Queues or folds the record. Returns the entry to wait for, if any."""
         if not is_recording(self._voter.store):
             return None
@@ -156,8 +156,8 @@ class Recorder:
             return self._waiting[-1] if self._waiting else None
         return self._queue(record)
 
-    def _queue(self, record: AuditRecord) -> _Waiting:
-        waiting = _Waiting(record)
+    def _queue(self, record: AuditRecord) -> _PendingRecord:
+        waiting = _PendingRecord(record)
         if len(self._waiting) < WAITING_MAX:
             self._waiting.append(waiting)
         else:

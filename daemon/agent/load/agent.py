@@ -26,7 +26,7 @@ TASKS_MAX = 1_000  # measured on one host; the others keep an average weight, an
 
 
 @dataclass(frozen=True)
-class _Measured:
+class _MeasuredTask:
     task_id: str
     process_id: int
     scale: objects.Autoscale  # of its service; empty where it has none
@@ -59,7 +59,7 @@ class LoadAgent:
             while True:
                 took_s = 0.0
                 tasks = [
-                    _Measured(task.meta.id, task.status.pid, frontend.autoscale) for task, frontend in self._tasks()
+                    _MeasuredTask(task.meta.id, task.status.pid, frontend.autoscale) for task, frontend in self._tasks()
                 ]
                 loads: list[TaskLoad] = []
                 if tasks:
@@ -103,7 +103,7 @@ class LoadAgent:
         ]
         return running[:TASKS_MAX]
 
-    def _measure(self, tasks: list[_Measured]) -> tuple[list[TaskLoad], float]:
+    def _measure(self, tasks: list[_MeasuredTask]) -> tuple[list[TaskLoad], float]:
         """Returns the loads, and the CPU seconds that measuring took."""
         began_s = clock.thread_cpu_s()
         loads = []
@@ -125,7 +125,7 @@ class LoadAgent:
         return loads, clock.thread_cpu_s() - began_s
 
 
-def _measure_more(task: _Measured, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
+def _measure_more(task: _MeasuredTask, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
     """Adds the measurements that are more expensive and that only autoscaling needs."""
     if task.scale.memory_percent:
         load.memory_bytes = usage.memory_bytes(groups, task.task_id)

@@ -53,7 +53,7 @@ from proto import objects_pb2 as objects
 from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
 from runtime.health.healthcheck import effective
 from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
-from runtime.health.probes import Way
+from runtime.health.probes import ProbeTarget
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.runtime import Runtime
 from runtime.written import Written
@@ -337,9 +337,9 @@ class ContainerHost:
             await listeners.wait(tell)
             await self._wait_admitted(task, tell)
 
-        def circumstances() -> excuses.Circumstances:
+        def circumstances() -> excuses.CheckContext:
             if self._restore_gate.is_closed(task):
-                return excuses.Circumstances(is_restoring=True)
+                return excuses.CheckContext(is_restoring=True)
             has_new_volume = self._notes.has_new_volume(task.meta.id)
             return excuses.observe(task, self._view, self._network, has_new_volume, listeners.all_silent)
 
@@ -355,7 +355,7 @@ class ContainerHost:
             await TaskProbes(probes, check, way, known, listeners.report, find_excuse).run(reachable)
             nursery.cancel_scope.cancel()
 
-    def _way_into(self, task: objects.Task, pid: int) -> Way:
+    def _way_into(self, task: objects.Task, pid: int) -> ProbeTarget:
         async def connect(port: int) -> trio.abc.Stream:
             try:
                 return await self._network.inside.connect(pid, address_within(task), port)
@@ -365,7 +365,7 @@ class ContainerHost:
         async def execute(command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
             return await self._runtime.run_check(task.meta.id, command, timeout_ms)
 
-        return Way(address_within(task), connect, execute, self._probe_limiter)
+        return ProbeTarget(address_within(task), connect, execute, self._probe_limiter)
 
     async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
         """Waits until this host's firewall admits traffic to the task, or its first clients would be refused."""

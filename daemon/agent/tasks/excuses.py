@@ -18,7 +18,7 @@ NEVER_HEALTHY_S_MAX = 600.0  # then it is replaced, unless it fills a new volume
 
 
 @dataclass(frozen=True)
-class Circumstances:
+class CheckContext:
     """Describes a task's surroundings at one check. The sets have names of direct and indirect dependencies."""
 
     down: frozenset[str] = frozenset()  # also those that have completed
@@ -29,14 +29,12 @@ class Circumstances:
     all_ports_silent: bool = False
 
 
-def observe(
-    task: Task, view: HostView, network: Network, has_new_volume: bool, all_ports_silent: bool
-) -> Circumstances:
+def observe(task: Task, view: HostView, network: Network, has_new_volume: bool, all_ports_silent: bool) -> CheckContext:
     frontends = view.frontends_of(task.meta.tenant, task.app) if task.spec.depends_on else []
     names = dependencies_of(task.service, {each.service: set(each.depends_on) for each in frontends})
     ids = {each.service: each.service_id for each in frontends if each.service in names}
     down = frozenset(name for name in ids if not network.serves(ids[name]))
-    return Circumstances(
+    return CheckContext(
         down=down,
         starting=frozenset(name for name in down if network.has_endpoints(ids[name])),
         is_alone=not network.serves(task.service_id),
@@ -45,7 +43,7 @@ def observe(
     )
 
 
-def excuse_at_start(around: Circumstances, age_s: float) -> Excuse | None:
+def excuse_at_start(around: CheckContext, age_s: float) -> Excuse | None:
     """Returns the excuse of a task that has never been healthy. Pure."""
     is_early = age_s < STARTING_S_MAX
     if around.has_new_volume:
@@ -62,7 +60,7 @@ def excuse_at_start(around: Circumstances, age_s: float) -> Excuse | None:
 class Excuses:
     """Follows the results of one task's health check."""
 
-    def __init__(self, observe: Callable[[], Circumstances], was_healthy: bool) -> None:
+    def __init__(self, observe: Callable[[], CheckContext], was_healthy: bool) -> None:
         self._observe = observe
         self._was_healthy = was_healthy
         self._began_s = trio.current_time()

@@ -15,7 +15,7 @@ from daemon.agent.tasks.runner import Readiness
 from proto import objects_pb2 as objects
 from runtime.health.healthcheck import Check, FindExcuse, HealthReport, run_healthcheck
 from runtime.health.probe_plan import Kind, ProbeState
-from runtime.health.probes import Way, run_probe
+from runtime.health.probes import ProbeTarget, run_probe
 
 SEEN_READY = (objects.HEALTH_HEALTHY, objects.HEALTH_NOT_READY)
 Report = Callable[[Readiness], None]
@@ -28,7 +28,7 @@ class TaskProbes:
         self,
         probes: objects.Probes,
         check: Check | None,
-        way: Way,
+        way: ProbeTarget,
         known: Readiness,
         report: Report,
         find_excuse: FindExcuse | None = None,

@@ -14,7 +14,7 @@ from proto import objects_pb2 as objects
 from proto.objects_pb2 import ServiceSpec
 from runtime.model import BindMount, ContainerRequest, TmpfsMount
 from spec.volumes.anonymous import normal_target
-from spec.volumes.storage import Can, capabilities
+from spec.volumes.storage import DriverCapability, capabilities
 from storage import initial_files
 from storage.errors import InvalidMount
 from storage.population import populate
@@ -32,7 +32,7 @@ class TaskVolume:
 
     @property
     def is_device(self) -> bool:
-        return Can.FILES not in capabilities(self.volume.storage)
+        return DriverCapability.FILES not in capabilities(self.volume.storage)
 
     def set_owner(self) -> None:
         """Sets the owner of the top folder only. Blocks."""

@@ -39,7 +39,7 @@ Receive = Callable[[], Awaitable[bytes | None]]
 
 
 @dataclass(frozen=True)
-class Filled:
+class ImportResult:
     trash_id: str  # of the data that were replaced
     left_count: int  # files of a restored folder that existed, and were left as they are
 
@@ -95,7 +95,7 @@ class VolumeImports:
             reply.trash_id = await self._swap(target) if target.swap_id else (await self.fill(target, unpack)).trash_id
         return reply
 
-    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> Filled:
+    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> ImportResult:
         """Swaps in the data that `unpack` puts beside the volume's folder (storage/volume_import.py)."""
         left_count = 0
         async with self.beside(target) as path:
@@ -113,7 +113,7 @@ class VolumeImports:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(volume_import.commit, path)
         await self.wait_stored(trash_id)
-        return Filled(trash_id, left_count)
+        return ImportResult(trash_id, left_count)
 
     async def keep_replaced(self, target: messages.VolumeTarget, path: Path) -> str:
         """Arranges for the data at `path` to go to the trash when they are replaced. Returns their id there, if any."""

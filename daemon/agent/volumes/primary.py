@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.volumes import conversion, space
 from daemon.agent.volumes.inner_trash import list_replaced, roll_back, trash_steps
-from daemon.agent.volumes.replication import Point, Sending
+from daemon.agent.volumes.replication import Point, ReplicationSender
 from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
 from daemon.state.claims import DELETE, GROW, retained_copies
@@ -19,7 +19,15 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
 from proto.storage_pb2 import Claim, CopyHeader, Trashed, VolumeCopy
-from spec.volumes.storage import CSI, IMAGE, INTERVAL_MS_DEFAULT, Can, awaits_snapshot, capabilities, is_incremental
+from spec.volumes.storage import (
+    CSI,
+    IMAGE,
+    INTERVAL_MS_DEFAULT,
+    DriverCapability,
+    awaits_snapshot,
+    capabilities,
+    is_incremental,
+)
 from spec.volumes.trash import can_be_kept, in_trash
 from storage import erase, trash, volume_import
 from storage.drivers.driver import Driver
@@ -36,7 +44,7 @@ UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 
 
 class Primary(Role):
-    _sending: Sending
+    _sending: ReplicationSender
 
     def __init__(self, host: VolumeHost, volume: Volume) -> None:
         super().__init__(host, volume)
@@ -117,7 +125,7 @@ class Primary(Role):
 
     async def _tidy_once(self, own_pin_count: int = 0) -> None:
         """Finishes what an interrupted import has left in the mounted volume."""
-        if not self._opened and Can.FILES in capabilities(self.volume.storage):
+        if not self._opened and DriverCapability.FILES in capabilities(self.volume.storage):
             self._opened = True
             if self.host.pins[self.id] <= own_pin_count:  # so no import is under way
                 await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
@@ -125,7 +133,7 @@ class Primary(Role):
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            self._sending = Sending(self, self._readable, nursery)
+            self._sending = ReplicationSender(self, self._readable, nursery)
             await super().run()
 
     async def step(self) -> float:
@@ -237,7 +245,7 @@ class Primary(Role):
             await trio.to_thread.run_sync(erase.superseded, self.driver.data.with_name(trash.INNER))
         if can_be_kept(volume):
             await self._sending.read_sent()
-        has_snapshots = volume.storage.driver != CSI and Can.SNAPSHOT in capabilities(volume.storage)
+        has_snapshots = volume.storage.driver != CSI and DriverCapability.SNAPSHOT in capabilities(volume.storage)
         if has_snapshots and volume.claim.state == Claim.STATE_GRANTED and not volume.conversion.copied:
             here = await self.driver.points()
             await self._mount()  # raises where the fence has hidden them
@@ -323,7 +331,7 @@ class Primary(Role):
             self._move_id, self._dirty, self._due_s = volume.move.id, True, 0.0
             sending.try_again()
         if not copies:
-            if self._used_s and not sending.busy and Can.REPLICATE in capabilities(volume.storage):
+            if self._used_s and not sending.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
                 sending.newest, self._dirty = None, True
                 with contextlib.suppress(NoTracker):  # that is no problem until it has a copy
                     await sending.prune()
@@ -359,7 +367,7 @@ class Primary(Role):
 
     async def _measure(self) -> float:
         """Notes whether the volume is full, for as long as it is mounted."""
-        if self._used_s is None or Can.GROW not in capabilities(self.volume.storage):
+        if self._used_s is None or DriverCapability.GROW not in capabilities(self.volume.storage):
             return math.inf
         if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
@@ -370,7 +378,7 @@ class Primary(Role):
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""
         if self._used_s is None or self._in_use or self._sending.busy:
             return math.inf
-        idle_s = ATTACHED_IDLE_S if Can.ATTACH in capabilities(self.volume.storage) else IDLE_S
+        idle_s = ATTACHED_IDLE_S if DriverCapability.ATTACH in capabilities(self.volume.storage) else IDLE_S
         if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
             return left_s
         with contextlib.suppress(StorageFailure):  # a process on the host has it open
@@ -382,7 +390,7 @@ class Primary(Role):
         volume, sending = self.volume, self._sending
         if self._has_users:
             return POLL_INTERVAL_S
-        if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
+        if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._delivered:
             if self._dirty or sending.newest is None or self._ends_unmounted != self._has_final_point:
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()

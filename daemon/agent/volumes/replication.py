@@ -62,7 +62,7 @@ class _Sender:
         return max(pause_s, min(REFUSED_PAUSE_FACTOR * (now_s - self.sending_since_s), REFUSED_PAUSE_S_MAX))
 
 
-class Sending:
+class ReplicationSender:
     """Sends `newest` whenever the role signals a change."""
 
     def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:

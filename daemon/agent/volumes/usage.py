@@ -11,7 +11,7 @@ from daemon.agent.volumes import space
 from daemon.agent.volumes.primary import Primary
 from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.disk_space import used_and_total_bytes
-from spec.volumes.storage import Can, capabilities
+from spec.volumes.storage import DriverCapability, capabilities
 
 
 async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
@@ -27,6 +27,10 @@ async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
 
     async with trio.open_nursery() as nursery:
         for role in host.roles.values():
-            if isinstance(role, Primary) and role.mounted and Can.GROW in capabilities(role.volume.storage):
+            if (
+                isinstance(role, Primary)
+                and role.mounted
+                and DriverCapability.GROW in capabilities(role.volume.storage)
+            ):
                 nursery.start_soon(measure, role)
     return sorted(found, key=lambda each: each.volume_id)

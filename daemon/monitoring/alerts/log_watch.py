@@ -62,7 +62,7 @@ class _Matches:
 
 
 @dataclass
-class _Watched:
+class _WatchedService:
     """Holds the matches and log followers of one service, for one version of its rules."""
 
     matches: list[_Matches]
@@ -74,7 +74,7 @@ class LogWatch:
     def __init__(self, view: HostView, runtime: Runtime) -> None:
         self.boundary = FaultBoundary("log alerts")  # by the id of a service for its rules, and of a task for its log
         self._view, self._runtime = view, runtime
-        self._services: dict[str, _Watched] = {}
+        self._services: dict[str, _WatchedService] = {}
         self._throttled_until_s: dict[str, float] = {}  # by tenant: when it may use the processor again
         self._changed = trio.Event()
 
@@ -140,9 +140,9 @@ class LogWatch:
 
     def _watch(self, service_id: str, rules: Sequence[AlertRule]) -> None:
         matches = [_Matches(rule, LogPattern(rule.log_pattern), deque(maxlen=rule.count or 1)) for rule in rules]
-        self._services[service_id] = _Watched(matches)
+        self._services[service_id] = _WatchedService(matches)
 
-    async def _follow(self, task: Task, watched: _Watched, scope: trio.CancelScope) -> None:
+    async def _follow(self, task: Task, watched: _WatchedService, scope: trio.CancelScope) -> None:
         """Reads a task's log from the start of the longest rule window, so that a restarted daemon loses no match."""
         began_unix_ms = clock.unix_ms()
         since_unix_ms = began_unix_ms - int(1000 * max(each.within_s for each in watched.matches))
@@ -161,7 +161,7 @@ class LogWatch:
                     return
                 await trio.sleep(PAUSE_S)
 
-    async def _read(self, task: Task, watched: _Watched, since_unix_ms: int, began_unix_ms: int) -> None:
+    async def _read(self, task: Task, watched: _WatchedService, since_unix_ms: int, began_unix_ms: int) -> None:
         log = self._runtime.read_log(task.meta.id, follow=True, choice=LogChoice(since_unix_ms=since_unix_ms))
         lines: list[LogLine] = []
         gap_count = 0

@@ -29,7 +29,7 @@ POLLS_UNTIL_FAILING = 5  # a busy server has a queue too, but it shrinks now and
 
 
 @dataclass(frozen=True)
-class _Trouble:
+class _PortProblem:
     waiting: int | None  # connections that the server has not accepted; None: nothing listens
     poll_count: int
 
@@ -39,7 +39,7 @@ class PortWatch:
 
     def __init__(self, view: HostView, network: Network) -> None:
         self._view, self._network = view, network
-        self._troubles: dict[tuple[str, int], _Trouble] = {}  # by task id and port
+        self._troubles: dict[tuple[str, int], _PortProblem] = {}  # by task id and port
         self._poll_count = 0
 
     async def run(self) -> None:
@@ -75,9 +75,9 @@ class PortWatch:
                 yield Symptom(alert=PORT_FAILING, subject_id=task.service_id, near=True)
 
 
-def _after(before: _Trouble | None, waiting: int | None) -> _Trouble:
+def _after(before: _PortProblem | None, waiting: int | None) -> _PortProblem:
     lasts = before is not None and (waiting or 0) >= (before.waiting or 0)
-    return _Trouble(waiting, before.poll_count + 1 if before is not None and lasts else 1)
+    return _PortProblem(waiting, before.poll_count + 1 if before is not None and lasts else 1)
 
 
 def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str, str], set[int]]:

@@ -9,13 +9,13 @@ from daemon.state.volume_group import spec_for
 from proto import objects_pb2 as objects
 from proto.summaries_pb2 import VolumeSummary
 from raft.store import Store
-from spec.volumes.storage import Can, capabilities
+from spec.volumes.storage import DriverCapability, capabilities
 from spec.volumes.trash import listed_snapshots
 
 
 def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[str], str]) -> VolumeSummary:
     """Builds a volume's summary. `store` is the caller's view."""
-    able = capabilities(volume.storage) if volume.node_id else Can(0)
+    able = capabilities(volume.storage) if volume.node_id else DriverCapability(0)
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
     return VolumeSummary(
         node=node_name(volume.node_id),
@@ -31,8 +31,8 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
         backup_target=volume.backup.target,
         backup_unix_ms=volume.backup_status.good.snapshot.unix_ms,
         services=sorted(each.meta.name for each in services if _mounts(each, volume)),
-        can_grow=Can.GROW in able,
-        can_snapshot=Can.SNAPSHOT in able,
+        can_grow=DriverCapability.GROW in able,
+        can_snapshot=DriverCapability.SNAPSHOT in able,
     )
 
 

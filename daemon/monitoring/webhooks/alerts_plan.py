@@ -31,7 +31,7 @@ _FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # which match a grou
 
 
 @dataclass(frozen=True)
-class Due:
+class DueMessages:
     """Holds the messages to send now. `again_ms` is the time until a delayed one is due, or None."""
 
     messages: Sequence[Message]
@@ -111,7 +111,7 @@ def _current_alert(store: Store, notice: Notice) -> Alert:
     return alert
 
 
-def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> Due:
+def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> DueMessages:
     """Returns one message for each group that has changed, and with `repeat` also for the others."""
     groups: dict[str, list[tuple[Notice, Alert]]] = defaultdict(list)
     for notice in store.table(Notice).by("webhook", webhook.meta.id):
@@ -137,7 +137,7 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
         milder = [sent.alert for sent, alert in members if sent.sent_unix_ms and sent.alert.severity < alert.severity]
         messages.append(Message(firing, alerts[len(firing) :], affected, milder))
     messages.sort(key=lambda each: (not each.firing, each.severity, each.alerts[0].since_unix_ms, each.group))
-    return Due(_bundled(webhook, messages), min(waits_ms, default=None))
+    return DueMessages(_bundled(webhook, messages), min(waits_ms, default=None))
 
 
 def _has_changed(notice: Notice, alert: Alert) -> bool:

@@ -23,7 +23,7 @@ from raft.store import Store
 from raft.view import caller_view
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
 from spec.formatting import names_text
-from spec.volumes.storage import Can, full_name
+from spec.volumes.storage import DriverCapability, full_name
 from spec.volumes.trash import is_listed, is_named
 
 
@@ -43,7 +43,7 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
         raise Refused(f"{name} stands for one volume per host; name one of them, such as {full_name(volume)}.1")
     if volume.HasField("refill"):
         raise Refused(f"{name} is being restored from the trash", Kind.NOT_POSSIBLE)
-    require(draft, volume, Can.FILES, "be imported into")
+    require(draft, volume, DriverCapability.FILES, "be imported into")
     check_found(volume)
     check_unused(volume, store.table(objects.Task))
     wanted = lookup.find_node(store, target.node).meta.id if target.node else ""

@@ -16,12 +16,12 @@ from proto.objects_pb2 import Service, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import check_policy, format_retention
-from spec.volumes.storage import Can, capabilities, full_name, volume_and_slots
+from spec.volumes.storage import DriverCapability, capabilities, full_name, volume_and_slots
 
 
 def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
     require_level(draft.store, RECOVERY_LEVEL, "schedules of volumes outside Compose files")
-    if Can.FILES not in capabilities(volume.storage):
+    if DriverCapability.FILES not in capabilities(volume.storage):
         raise Refused(f"volume {full_name(volume)} holds no files, and cannot be backed up", Kind.NOT_POSSIBLE)
     if not policy.target:
         raise Refused(f"volume {full_name(volume)} has no backup target yet; name one with --to")

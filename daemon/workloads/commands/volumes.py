@@ -32,7 +32,7 @@ from spec.volumes.storage import (
     IMAGE,
     SIZE_BYTES_MAX,
     SNAPSHOTS_MAX,
-    Can,
+    DriverCapability,
     capabilities,
     fails_over,
     format_driver,
@@ -99,12 +99,12 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
 def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, ExportVolumeRequest]:
     """Returns the volume's node id and the export request to send there. Raises Refused."""
     volume = find_volume(store, request.volume)
-    require(Draft(store, 0, str), volume, Can.FILES, "be exported")
+    require(Draft(store, 0, str), volume, DriverCapability.FILES, "be exported")
     check_found(volume)
     if not volume.node_id:
         raise _refusal(volume, "has no data yet")
     if not request.snapshot and not request.live:
-        has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+        has_snapshots = volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
         other_way = "--snapshot or --live" if has_snapshots else "--live, which reads files while they change"
         check_unused(volume, store.table(objects.Task), f", or use {other_way}")
     snapshot = find_snapshot(volume, request.snapshot).id if request.snapshot else ""
@@ -134,7 +134,7 @@ def _check_single(draft: Draft, volume: Volume) -> None:
 
 def _check_open(draft: Draft, volume: Volume) -> Node:
     _check_single(draft, volume)
-    require(draft, volume, Can.SNAPSHOT, "take snapshots")
+    require(draft, volume, DriverCapability.SNAPSHOT, "take snapshots")
     check_found(volume)
     node = draft.store.get(Node, volume.node_id)
     if not volume.created:
@@ -179,7 +179,7 @@ def _remove_snapshot(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, for
 
 def _restore(draft: Draft, volume: Volume, name: str) -> None:
     _check_open(draft, volume)
-    if Can.ATTACH in capabilities(volume.storage):
+    if DriverCapability.ATTACH in capabilities(volume.storage):
         raise _refusal(volume, "cannot be restored in place; clone the snapshot instead")
     check_unused(volume, draft.store.table(objects.Task))
     begin_roll_back(draft, volume, find_snapshot(volume, name))
@@ -233,7 +233,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     if not volume.node_id:
         bind(draft, volume, target)
         return
-    require(draft, volume, Can.MOVE, "be moved")
+    require(draft, volume, DriverCapability.MOVE, "be moved")
     group = Group(draft, volume, nodes)
     lost = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
     lost = lost or volume.search.restored
@@ -245,7 +245,9 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         raise _refusal(volume, f"cannot move: {name} {why}")
     if not lost:
         group.begin_move(target, drain=False)
-    elif any(claims.is_leased(each) and Can.ATTACH in capabilities(each.storage) for each in group.volumes):
+    elif any(
+        claims.is_leased(each) and DriverCapability.ATTACH in capabilities(each.storage) for each in group.volumes
+    ):
         raise _refusal(volume, "cannot move before its lease has run out: two hosts would damage its file system")
     elif force:
         group.fail_over(target)

@@ -47,12 +47,12 @@ Specs = Mapping[str, objects.ServiceSpec]
 
 
 @dataclass(frozen=True)
-class Lacking:
+class MissingPermission:
     ask: HostAccess
     tolerated: bool  # the deployed service has it already, and the cluster is not strict
 
 
-def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
+def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[MissingPermission]:
     """Returns the implied permissions that are missing on any host that may run the service."""
     tenant = isolated_tenant(store, app.tenant)
     asked = implied_access(store, tenant, app.services[name], app.services)
@@ -76,7 +76,7 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacki
     deployed = deployed_specs(store, asker)
     tolerant = name in deployed and not is_strict(store) and not asker.is_strict
     had = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
-    return [Lacking(ask, ask in had) for ask in asked if ask in lacking]
+    return [MissingPermission(ask, ask in had) for ask in asked if ask in lacking]
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:

@@ -40,7 +40,7 @@ VOLUME_CHARACTERS_MAX = 4096  # of all paths that an image declares as volumes; 
 
 
 @dataclass(frozen=True)
-class Arrived:
+class NewImage:
     """Describes an image that the leader has just loaded or pulled."""
 
     image: LoadedImage
@@ -50,11 +50,11 @@ class Arrived:
 
 
 def plan_arrival(
-    draft: Draft, importer: Importer, arrived: Iterable[Arrived], node_id: str, *, replace_apps: bool = True
+    draft: Draft, importer: Importer, arrived: Iterable[NewImage], node_id: str, *, replace_apps: bool = True
 ) -> list[objects.Image]:
     """Stores the images in each of the importer's scopes, and returns those of the first. `replace_apps`: an image for
     the whole tenant takes the place of those that apps have of this name. Raises Refused."""
-    naming = _Naming(draft, importer, replace_apps)
+    naming = _ImageNamer(draft, importer, replace_apps)
     stored = []
     for each in {each.image.name: each for each in arrived}.values():
         image = each.image
@@ -86,13 +86,13 @@ def plan_name(draft: Draft, importer: Importer, image: objects.Image, name: str)
 
 def plan_names(draft: Draft, importer: Importer, images: Mapping[str, objects.Image]) -> dict[str, objects.Image]:
     """Gives each image its name, and returns them as they are stored. Raises Refused."""
-    naming = _Naming(draft, importer, replace_apps=True)
+    naming = _ImageNamer(draft, importer, replace_apps=True)
     named = {name: naming.give(name, image) for name, image in images.items()}
     naming.finish()
     return named
 
 
-class _Naming:
+class _ImageNamer:
     """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, a revision,
     a release or a task is made of it."""
 

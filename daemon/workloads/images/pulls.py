@@ -22,7 +22,7 @@ from daemon.workloads.images import registries
 from daemon.workloads.images.allowed_registries import allows, check_origin, origin_of, repository_of
 from daemon.workloads.images.internal_addresses import InternalAddresses
 from daemon.workloads.images.offers import Offers
-from daemon.workloads.images.plan import Arrived, plan_arrival, plan_name
+from daemon.workloads.images.plan import NewImage, plan_arrival, plan_name
 from daemon.workloads.images.transfer_limits import PULLS, WAITING_MAX, TransferLimiter
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -182,7 +182,7 @@ class ImagePulls:
         return images[0]
 
     def _arrival(self, pull: _Pull, image: LoadedImage, resolved: Resolved) -> Plan[list[objects.Image]]:
-        arrived, node_id = [Arrived(image, resolved.digest, clock.unix_ms())], self._context.identity.node_id
+        arrived, node_id = [NewImage(image, resolved.digest, clock.unix_ms())], self._context.identity.node_id
         return lambda draft: plan_arrival(draft, pull.importer, arrived, node_id, replace_apps=pull.refresh)
 
     async def _confirm(self, pull: _Pull, known: objects.Image) -> objects.Image:

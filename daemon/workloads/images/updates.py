@@ -38,7 +38,7 @@ POLL_INTERVAL_S = 600.0
 T = TypeVar("T")
 
 
-class _Running(NamedTuple):
+class _RunningImage(NamedTuple):
     tenant: str
     image: str
     digest: str
@@ -46,10 +46,12 @@ class _Running(NamedTuple):
     pulled: bool
 
 
-def _running(store: Store, service: objects.Service) -> _Running:
+def _running(store: Store, service: objects.Service) -> _RunningImage:
     stored = image_of_digest(store, scopes_for(store, service), service.image_digest) or objects.Image()
     name = service.spec.container.image
-    return _Running(tenant_of(service), name, service.image_digest, stored.index_digest, bool(stored.pulled_unix_ms))
+    return _RunningImage(
+        tenant_of(service), name, service.image_digest, stored.index_digest, bool(stored.pulled_unix_ms)
+    )
 
 
 def _wants_alert(service: objects.Service) -> bool:
@@ -62,7 +64,7 @@ class ImageUpdates:
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
         self._voter, self._pulls = voter, pulls
         self._limiters: dict[str, trio.CapacityLimiter] = {}
-        self._checked: dict[_Running, tuple[ImageUpdate, float]] = {}  # with the time of the next check
+        self._checked: dict[_RunningImage, tuple[ImageUpdate, float]] = {}  # with the time of the next check
         self.of_services: dict[str, ImageUpdate] = {}
 
     def loop(self) -> Loop:
@@ -70,7 +72,7 @@ class ImageUpdates:
 
     async def check(self, services: Iterable[objects.Service], untrusted: bool) -> list[ImageUpdate]:
         """Returns one result for each image. `untrusted` means that the caller is not an admin."""
-        users: dict[_Running, list[str]] = {}
+        users: dict[_RunningImage, list[str]] = {}
         for service in services:
             users.setdefault(_running(self._voter.store, service), []).append(f"{service.app}/{service.meta.name}")
         found = await self._check_all(users, untrusted)
@@ -87,14 +89,14 @@ class ImageUpdates:
             self._checked[each] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
         self.of_services = {service_id: self._checked[each][0] for service_id, each in wanted.items()}
 
-    async def _check_all(self, images: Iterable[_Running], untrusted: bool) -> dict[_Running, ImageUpdate]:
+    async def _check_all(self, images: Iterable[_RunningImage], untrusted: bool) -> dict[_RunningImage, ImageUpdate]:
         found = {each: ImageUpdate(image=each.image, tenant=each.tenant, running_digest=each.digest) for each in images}
         async with trio.open_nursery() as nursery:
             for running, update in found.items():
                 nursery.start_soon(self._check, running, untrusted, update)
         return found
 
-    async def _check(self, running: _Running, untrusted: bool, update: ImageUpdate) -> None:
+    async def _check(self, running: _RunningImage, untrusted: bool, update: ImageUpdate) -> None:
         tagged, at, _ = running.image.partition("@")
         if not running.pulled or (at and ":" not in tagged.rpartition("/")[2]):
             update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
@@ -119,7 +121,9 @@ class ImageUpdates:
                 update.problem = f"the registry did not answer within {CHECK_S_MAX:g} s"
 
 
-async def _ask(puller: Puller, sources: Sequence[Source], tag: str, running: _Running, update: ImageUpdate) -> None:
+async def _ask(
+    puller: Puller, sources: Sequence[Source], tag: str, running: _RunningImage, update: ImageUpdate
+) -> None:
     async def digest_at(source: Source) -> str:
         if (now := await puller.digest_now(source, tag)) and now in (running.digest, running.index_digest):
             return running.digest

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from cli.building.builders import Builder, Kind
-from cli.building.options import NotSupported, Surroundings, options_of
+from cli.building.options import BuildReferences, NotSupported, options_of
 from cli.compose.keys import _BUILD
 
-AROUND = Surroundings({"token": ("src", "/token"), "key": ("env", "KEY")}, {"base": "shop-base"})
+AROUND = BuildReferences({"token": ("src", "/token"), "key": ("env", "KEY")}, {"base": "shop-base"})
 ONE_OF_EACH: dict[str, tuple[Any, list[str]]] = {
     "args": ({"A": "1", "B": None}, ["--build-arg", "A=1", "--build-arg", "B"]),
     "target": ("t", ["--target", "t"]),

@@ -10,7 +10,7 @@ import pytest
 from cli.commands import events
 from cli.printing import output
 from cli.printing.plain_replies import without_colours
-from cli.printing.plain_text import harmless, harmless_streams
+from cli.printing.plain_text import escape_controls, escaped_streams
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 
@@ -30,7 +30,7 @@ TITLE, BELL, RED = "\x1b]0;owned\x07", "\a", "\x1b[31m"
     ],
 )
 def test_steering_characters_are_written_out(text: str, shown: str) -> None:
-    assert harmless(text) == shown
+    assert escape_controls(text) == shown
 
 
 def test_tables_and_events_show_what_a_health_check_printed() -> None:
@@ -53,7 +53,7 @@ def test_texts_of_a_reply_cannot_pass_for_colours_of_ours() -> None:
 def test_all_other_output_keeps_only_the_programs_own_sequences(monkeypatch: pytest.MonkeyPatch) -> None:
     stream = io.StringIO()
     monkeypatch.setattr(sys, "stdout", stream)
-    with harmless_streams():
+    with escaped_streams():
         sys.stdout.write(f"{output.paint('done', 'green', True)} {TITLE}\n")
         sys.stdout.write("\x1b[3A\r\x1b[J")
     assert stream.getvalue() == "\x1b[32mdone\x1b[0m " + r"\x1b]0;owned\x07" + "\n\x1b[3A\r\x1b[J"

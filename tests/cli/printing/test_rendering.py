@@ -9,7 +9,7 @@ import pytest
 
 from cli.printing import humanize, output
 from cli.progress.live import Live
-from cli.progress.news import News
+from cli.progress.news import ProgressLog
 from cli.progress.stages import Progress, deploy_progress, drain_progress, render
 from proto import objects_pb2
 from tests.cli.listings import EXITED, FAILED, LOST, PENDING, listing, never_restarted, service, task
@@ -79,7 +79,7 @@ def progressing() -> tuple[Progress, Progress]:
 
 def test_a_pipe_gets_results_and_long_waits() -> None:
     before, after = progressing()
-    news, waiting = News(), f"web: waiting, 0/2 ready; web.1 pending: {'no room' * 30}"
+    news, waiting = ProgressLog(), f"web: waiting, 0/2 ready; web.1 pending: {'no room' * 30}"
     course = [(0, before), (9, before), (10, before), (69, before), (70, before), (71, after), (200, after)]
     assert [(at_s, line) for at_s, progress in course for line in news.of(progress, at_s)] == [
         (10, waiting),

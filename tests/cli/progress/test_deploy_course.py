@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.progress.settling import Settling
+from cli.progress.settling import SettleTimer
 from cli.progress.stages import deploy_progress
 from proto import control_pb2, host_pb2, objects_pb2
 from proto.rules.deploy_outcome import TRIES_MAX, TRIES_WITH_OTHERS_MAX
@@ -129,8 +129,8 @@ def test_how_long_tasks_must_have_been_ready(monkeypatch: pytest.MonkeyPatch) ->
     done.status.state, done.status.ready = EXITED, False
     for made, needed_s in ((plain, 3.0), (listening, 1.0), (healthy, 0.0), (again, 5.0), (done, 0.0)):
         reply = listing([], [made])
-        settling = Settling({made.service})
+        settling = SettleTimer({made.service})
         assert settling.settled_at_s(reply, 100.0) == 100.0 + needed_s
         assert settling.settled_at_s(reply, 100.5) <= max(100.0 + needed_s, 100.5)
-        assert Settling({"other"}).settled_at_s(reply, 100.0) == 100.0
-        assert Settling({made.service}, 0.0).settled_at_s(reply, 100.0) == 100.0
+        assert SettleTimer({"other"}).settled_at_s(reply, 100.0) == 100.0
+        assert SettleTimer({made.service}, 0.0).settled_at_s(reply, 100.0) == 100.0

@@ -14,7 +14,7 @@ import pytest
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
 from cli.shipping import mounts, packing
-from cli.shipping.mounts import Settled, ShippingRefused
+from cli.shipping.mounts import ResolvedMounts, ShippingRefused
 from cli.shipping.names import volume_name
 from proto import control_pb2
 from proto.formats.shipped_files import OWNER_ID, TOP
@@ -37,7 +37,7 @@ def write(folder: Path, *names: str, text: str = "x") -> None:
             path.write_text(text)
 
 
-def layer_of(packed: packing.Packed) -> dict[str, tarfile.TarInfo]:
+def layer_of(packed: packing.PackedFiles) -> dict[str, tarfile.TarInfo]:
     packed.layer.seek(0)
     with tarfile.open(fileobj=io.BytesIO(packed.layer.read())) as archive:
         return {entry.name.removeprefix(TOP).strip("/"): entry for entry in archive}
@@ -142,7 +142,7 @@ def test_names_that_are_no_text_are_packed_as_they_are(folder: Path) -> None:
 
 # ---- what mounts become ----------------------------------------------------------------------------------
 
-Settle = Callable[..., tuple[control_pb2.AppSpec, Settled]]
+Settle = Callable[..., tuple[control_pb2.AppSpec, ResolvedMounts]]
 
 
 @pytest.fixture
@@ -151,7 +151,7 @@ def settle(folder: Path) -> Settle:
 
     def run(
         *volumes: str, known: Mapping[str, bool] | None = None, extension: str = "{}"
-    ) -> tuple[control_pb2.AppSpec, Settled]:
+    ) -> tuple[control_pb2.AppSpec, ResolvedMounts]:
         text = "services:\n"
         for number, each in enumerate(volumes):
             text += f"  s{number}: {{image: a, volumes: [{each}], x-fairway: {extension}}}\n"

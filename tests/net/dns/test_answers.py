@@ -11,7 +11,7 @@ import pytest
 
 from net.desired_changes import DesiredIndex
 from net.dns import messages as message
-from net.dns.answers import ADDRESSES_PER_ANSWER_MAX, Answers, Packets, Passed
+from net.dns.answers import ADDRESSES_PER_ANSWER_MAX, Answers, ForwardedQuery, Packets
 from net.dns.limits import (
     MAKING_POINTS,
     MAKING_SECONDS_MAX,
@@ -119,7 +119,7 @@ def test_a_client_beside_nginx_that_asks_only_for_ipv6_gets_it() -> None:
 def test_dockers_address_is_no_upstream_server() -> None:
     answers = answers_of(replace(DESIRED, tasks=(LocalTask("web1", WEB, ("A",), ("127.0.0.11",)),)))
     passed = answers.answer(message.write_query(7, "example.com", A), WEB)
-    assert isinstance(passed, Passed) and passed.servers == ()
+    assert isinstance(passed, ForwardedQuery) and passed.servers == ()
 
 
 def test_addresses_are_authoritative() -> None:
@@ -256,11 +256,11 @@ def test_responses_and_fragments_get_no_answer() -> None:
 
 def test_foreign_names_are_passed_on_with_the_tasks_own_servers() -> None:
     found = answers_of().answer(message.write_query(7, "example.com", A), WEB)
-    assert isinstance(found, Passed)
+    assert isinstance(found, ForwardedQuery)
     assert found.servers == ()
     tasks = (LocalTask("web1", WEB, ("A",), ("192.0.2.53",)),)
     found = answers_of(replace(DESIRED, tasks=tasks)).answer(message.write_query(7, "example.com", A), WEB)
-    assert isinstance(found, Passed)
+    assert isinstance(found, ForwardedQuery)
     assert found.servers == ("192.0.2.53",)
 
 

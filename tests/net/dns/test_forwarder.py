@@ -16,7 +16,7 @@ from net.dns import client as dns_client
 from net.dns import forwarder as dns_forwarder
 from net.dns import messages as message
 from net.dns import responses
-from net.dns.answers import Answers, Passed
+from net.dns.answers import Answers, ForwardedQuery
 from net.dns.cache import FAILURE_SECONDS, KEPT_BYTES_MAX, RETRY_SECONDS, STALE_SECONDS_MAX, ResponseCache
 from net.dns.forwarder import Upstream
 from net.dns.messages import Query
@@ -53,16 +53,16 @@ class Setting:
         answer = self.upstream.kept(question(name))
         return None if answer is None else self.read(question(name), answer)
 
-    def read(self, passed: Passed, answer: bytes) -> responses.Response:
+    def read(self, passed: ForwardedQuery, answer: bytes) -> responses.Response:
         response = responses.read_response(answer, passed.query.identifier, passed.query.question)
         assert response is not None
         assert responses.same_case(answer, passed.query.question)
         return response
 
 
-def question(name: str = "example.com", **settings: int) -> Passed:
+def question(name: str = "example.com", **settings: int) -> ForwardedQuery:
     ours = bool(settings.pop("ours", 0))
-    return Passed(message.read_query(message.write_query(9, name, 1, **settings)), (), ours)  # type: ignore[arg-type]
+    return ForwardedQuery(message.read_query(message.write_query(9, name, 1, **settings)), (), ours)  # type: ignore[arg-type]
 
 
 def address_of(response: responses.Response) -> str:
@@ -158,7 +158,7 @@ def test_a_name_that_a_policy_opens_counts_where_there_is_none_outside(reply: Re
     index, answers = DesiredIndex(), Answers()
     answers.advance(index, letting_in("example", "com"))
     passed = answers.answer(message.write_query(7, "example.com", message.TYPE_A), BLOG)
-    assert isinstance(passed, Passed)
+    assert isinstance(passed, ForwardedQuery)
 
     async def body() -> None:
         async with setting(reply) as there:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from net.overlay.wireguard import WireGuard, _Known
+from net.overlay.wireguard import WireGuard, _AppliedState
 from net.overlay.wireguard_keys import WireGuardKeys
 
 pytestmark = pytest.mark.root
@@ -25,7 +25,7 @@ def test_public_keys_are_read_while_keys_rotate(tmp_path: Path) -> None:
     def rotate() -> None:
         for epoch in range(1, ROTATIONS + 1):
             made[epoch] = keys.public(epoch)
-            wireguard._known[f"fww{epoch}"] = _Known(epoch, made[epoch], epoch, wireguard._links._user_space)
+            wireguard._known[f"fww{epoch}"] = _AppliedState(epoch, made[epoch], epoch, wireguard._links._user_space)
             wireguard._known.pop(f"fww{epoch - 1}", None)
             keys.keep_only([epoch])
 

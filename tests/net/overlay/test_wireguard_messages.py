@@ -21,7 +21,7 @@ from net.netlink.socket import Reply, attribute, nest
 from net.overlay import wireguard_kernel as netlink
 from net.overlay import wireguard_uapi as uapi
 from net.overlay.plan import overlay_of
-from net.overlay.wireguard import WireGuard, _Known
+from net.overlay.wireguard import WireGuard, _AppliedState
 from net.overlay.wireguard_keys import WireGuardKeys
 from net.overlay.wireguard_plan import (
     Observed,
@@ -260,7 +260,7 @@ def test_in_a_large_cluster_only_hosts_with_endpoints_are_greeted(count: int, gr
     with patch("net.overlay.wireguard.WireGuardLinks"):  # its sockets need root
         wireguard = WireGuard("fw", WireGuardKeys(tmp_path), tmp_path)
     with closing(wireguard):
-        wireguard._tell(device, _Known(1, bytes(32), 9, implementation), in_use=True)
+        wireguard._tell(device, _AppliedState(1, bytes(32), 9, implementation), in_use=True)
     told = [(peer, len(call.args) > 3) for call in implementation.set_peers.call_args_list for peer in call.args[1]]
     assert sorted(peer for peer, _ in told) == sorted(device.peers.values())
     assert sum(keepalive for _, keepalive in told) == greeted and (device.peers[bytes([7]) * 32], True) in told

@@ -26,7 +26,7 @@ from proto.objects_pb2 import GrpcProbe, HttpHeader, HttpProbe, Probe, TcpProbe
 from runtime.errors import NotFound, TimedOut
 from runtime.health import http as http_get
 from runtime.health.probe_plan import Kind, ProbeState
-from runtime.health.probes import Way, probe_once, run_probe
+from runtime.health.probes import ProbeTarget, probe_once, run_probe
 
 ADDRESS = "127.0.0.1"
 TIMEOUT_MS = 30_000
@@ -40,8 +40,8 @@ async def no_command(command: Sequence[str], timeout_ms: int) -> tuple[int, byte
     raise AssertionError("no command is asked for")
 
 
-def way(execute: object = no_command) -> Way:
-    return Way(ADDRESS, connect, execute, trio.CapacityLimiter(2))  # type: ignore[arg-type]
+def way(execute: object = no_command) -> ProbeTarget:
+    return ProbeTarget(ADDRESS, connect, execute, trio.CapacityLimiter(2))  # type: ignore[arg-type]
 
 
 @contextlib.asynccontextmanager
@@ -70,7 +70,7 @@ async def asked_of(answer: bytes, said: dict[str, int], keep_open: bool = False,
 
 
 def test_a_failed_command_is_named_without_its_arguments() -> None:
-    failing = Way("", AsyncMock(), AsyncMock(return_value=(1, b"")), trio.CapacityLimiter(1))
+    failing = ProbeTarget("", AsyncMock(), AsyncMock(return_value=(1, b"")), trio.CapacityLimiter(1))
     probe = Probe(exec=["mysqladmin", "ping", "-phunter2"])
     assert trio.run(probe_once, probe, failing, TIMEOUT_MS) == "mysqladmin: exit code 1"
 

@@ -16,7 +16,7 @@ import trio.testing
 from proto.hands_pb2 import CopyFromReply, CopyFromRequest, CopySource, CopyTarget, CopyToReply
 from proto.objects_pb2 import ContainerSpec
 from runtime.errors import InvalidRequest, NoSpace, NotFound, NotPossible, RuntimeFailure
-from runtime.inside.copying import COPIES_MAX, Copying
+from runtime.inside.copying import COPIES_MAX, CopyRunner
 from runtime.inside.files import made_up_devices
 from runtime.model import LoadedImage, RuntimeSettings, TmpfsMount
 from runtime.runtime import Runtime
@@ -33,7 +33,7 @@ class Box:
 
     def __init__(self, runtime: Runtime, task_id: str) -> None:
         self.runtime, self.id = runtime, task_id
-        self.copying = Copying(runtime)
+        self.copying = CopyRunner(runtime)
 
     async def get(self, path: str, follow: bool = False) -> tuple[CopySource, tarfile.TarFile]:
         replies: list[CopyFromReply] = []

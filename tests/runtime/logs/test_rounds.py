@@ -42,7 +42,7 @@ def test_last_lines_keep_the_order_of_their_streams(task: Task, tmp_path: Path, 
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as streams:
                 for stream in STREAMS:
-                    streams.start_soon(rounds.carry, live, stream, live.wake)
+                    streams.start_soon(rounds.watch, live, stream, live.wake)
                 await wait_all_tasks_blocked()
                 for stream in order:
                     os.write(writers[stream], b"bye\n")
@@ -69,7 +69,7 @@ def test_what_happens_during_a_take_waits_for_it(task: Task, event: str, monkeyp
     async def carry(rounds: Rounds, scope: trio.CancelScope, everything: trio.CancelScope) -> None:
         last = None
         with scope:
-            last = await rounds.carry(live, "out", live.wake)
+            last = await rounds.watch(live, "out", live.wake)
         returned.append(last)
         everything.cancel()
 

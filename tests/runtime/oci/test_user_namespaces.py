@@ -15,7 +15,7 @@ import trio
 from proto.hands_pb2 import CopyTarget
 from proto.objects_pb2 import ContainerSpec, Isolation, Resources
 from runtime import errors
-from runtime.inside.copying import Copying
+from runtime.inside.copying import CopyRunner
 from runtime.model import BindMount, ContainerRequest, LoadedImage, RuntimeSettings
 from runtime.oci import user_namespaces
 from runtime.oci.id_map import IdMap
@@ -53,7 +53,7 @@ async def copy(runtime: Runtime, task_id: str, folder: str) -> None:
     async def receive() -> bytes:
         return chunks.pop(0)
 
-    await Copying(runtime).copy_to(CopyTarget(task_id=task_id, path=folder), receive)
+    await CopyRunner(runtime).copy_to(CopyTarget(task_id=task_id, path=folder), receive)
 
 
 def test_root_within_is_nobody_on_the_host(shifted: RuntimeSettings, image: LoadedImage, tmp_path: Path) -> None:

@@ -152,7 +152,7 @@ MUTANTS = {
     "alone": ("daemon.state.migrations.is_leaving", lambda _: False),
     "migrated": ("daemon.workloads.deploy.order.Order._wait_for_migrations", lambda *_: None),
     "served": ("daemon.workloads.deploy.order.hold_routes", lambda *_: []),
-    "verdict": ("cli.progress.rollouts.Following._ends_early", lambda *_: True),
+    "verdict": ("cli.progress.rollouts.FollowedRollout._ends_early", lambda *_: True),
     "rights": ("daemon.access.on_behalf.check_writes", lambda *_: None),
 }
 

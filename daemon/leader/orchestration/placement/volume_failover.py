@@ -25,7 +25,7 @@ from daemon.state.volumes import clones_of
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy
-from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, Can, capabilities, fails_over, is_incremental
+from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, DriverCapability, capabilities, fails_over, is_incremental
 from spec.volumes.trash import in_trash
 
 COPY_WAIT_MS = 600_000  # for a copy that fails or whose host is down, before another one is made
@@ -333,7 +333,7 @@ def why_busy(draft: Draft, group: Group) -> str:
 
 def _is_needed(group: Group) -> bool:
     """Returns whether the group is needed on another host. Volumes that nothing waits for can wait for their own."""
-    detached = any(each.removing and Can.ATTACH in capabilities(each.storage) for each in group.volumes)
+    detached = any(each.removing and DriverCapability.ATTACH in capabilities(each.storage) for each in group.volumes)
     return (detached or any(map(alive, group.tasks))) and not group.why_pinned(by_itself=True)
 
 

@@ -28,7 +28,7 @@ R = TypeVar("R")
 TASKS_MIN: float = 200  # a service with fewer tasks is always planned in full
 
 
-class Serving(NamedTuple):
+class ServingTask(NamedTuple):
     """Holds the task of a clean slot, with the fields that every pass reads."""
 
     task: objects.Task
@@ -89,7 +89,7 @@ class _CleanSlotIndex(Generic[R]):
 
 def partition_replicas(
     draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]
-) -> SlotPartition[Serving] | None:
+) -> SlotPartition[ServingTask] | None:
     """Returns the service's slots split into clean and others, or None if all must be planned."""
     if (
         is_companion(service.spec)
@@ -136,7 +136,7 @@ def _partition(
     return found
 
 
-def _serving(tasks: list[objects.Task]) -> Serving | None:
+def _serving(tasks: list[objects.Task]) -> ServingTask | None:
     present = [task for task in tasks if not (is_history(task) and gone(task))]
     if len(present) != 1 or (at_unix_ms := settled_at_unix_ms(task := present[0])) is None:
         return None
@@ -146,7 +146,7 @@ def _serving(tasks: list[objects.Task]) -> Serving | None:
         return None
     if task.zone or any(each.shares_with or each.HasField("absence") for each in tasks):
         return None
-    return Serving(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
+    return ServingTask(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
 
 
 def _completed(tasks: list[objects.Task]) -> Completed | None:

@@ -27,7 +27,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.leader.orchestration.placement.devices import has_devices
-from daemon.leader.orchestration.services.clean_slots import Serving, SlotPartition, changed_slots, partition_replicas
+from daemon.leader.orchestration.services.clean_slots import (
+    ServingTask,
+    SlotPartition,
+    changed_slots,
+    partition_replicas,
+)
 from daemon.leader.orchestration.services.companions import (
     follow_owners,
     kept_for_sharers,
@@ -119,7 +124,7 @@ class Slots:
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: SlotPartition[Serving] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
+    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
     clean_fresh: int = 0  # of those, with the newest version
 
     @property
@@ -243,7 +248,7 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
             draft.edit(task).zone = zone
 
 
-def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[Serving]) -> Slots:
+def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[ServingTask]) -> Slots:
     slots = Slots(service, [], rest=rest)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
     slots.clean_fresh = [each.generation for each in rest.clean.values()].count(service.generation)

@@ -19,7 +19,7 @@ from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Mount, Service, Volume
 from spec.formatting import in_tenant
 from spec.volumes.backup_recipes import has_dump, is_database, recipe_for
-from spec.volumes.storage import IMAGE, MEMORY, Can, capabilities, full_name
+from spec.volumes.storage import IMAGE, MEMORY, DriverCapability, capabilities, full_name
 from spec.volumes.trash import in_trash, is_named
 
 CHECK = "backups"
@@ -63,7 +63,7 @@ def _without_schedule(
     in_files: dict[App, dict[str, None]] = defaultdict(dict)
     for volume in (each for each in volumes if not each.backup.cron):
         app, message = (tenant_of(volume), volume.app), f"no scheduled backup has volume {name_in_cluster(volume)}"
-        if Can.FILES not in capabilities(volume.storage):
+        if DriverCapability.FILES not in capabilities(volume.storage):
             yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
         elif key := key_in_file(volume, by_app.get(app, ())):
             in_files[app][key] = None
@@ -125,5 +125,5 @@ def _live_copies(
 
 
 def _is_copied_live(volume: Volume) -> bool:
-    has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+    has_snapshots = volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
     return volume.HasField("backup") and not has_snapshots

@@ -44,7 +44,7 @@ _validating = trio.CapacityLimiter(1)
 
 
 @dataclass(frozen=True)
-class _Next:
+class _NextFetch:
     at_s: float = 0.0
     failures: int = 0
 
@@ -52,7 +52,7 @@ class _Next:
 class KeySetController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
-        self._next: dict[tuple[plan.Key, str, int], _Next] = {}  # a new CA or interval is tried at once
+        self._next: dict[tuple[plan.Key, str, int], _NextFetch] = {}  # a new CA or interval is tried at once
 
     def loop(self) -> Loop:
         return Loop("JWT keys", 60, self._round, wakes=changes_to("services"), share_max=0.05)
@@ -60,7 +60,7 @@ class KeySetController:
     async def _round(self) -> float | None:
         store, now_s = self._context.store, trio.current_time()
         wanted = {(key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()}
-        self._next = {each: self._next.get(each, _Next()) for each in wanted}
+        self._next = {each: self._next.get(each, _NextFetch()) for each in wanted}
         if len(store.table(KeySet)):
             await self._context.leading().writer.commit(plan.plan_unused)
         taken: Counter[str] = Counter()
@@ -100,7 +100,7 @@ class KeySetController:
         every_s, failures = (auth.refresh_ms or REFRESH_MS) / 1000, self._next[source].failures
         wait_s = min(every_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else every_s
         await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem, not inside))
-        self._next[source] = _Next(trio.current_time() + wait_s, failures + 1 if problem else 0)
+        self._next[source] = _NextFetch(trio.current_time() + wait_s, failures + 1 if problem else 0)
         if problem != before.problem:
             logger.warning("JWT keys from %s: %s", urlsplit(auth.url).hostname, problem or "they are fetched again")
 

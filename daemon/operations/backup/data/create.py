@@ -23,7 +23,7 @@ from proto.objects_pb2 import Volume
 from proto.storage_pb2 import VolumeSnapshot
 from spec.formatting import bytes_text
 from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
-from spec.volumes.storage import IMAGE, Can, capabilities, full_name
+from spec.volumes.storage import IMAGE, DriverCapability, capabilities, full_name
 from storage import population
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
@@ -158,7 +158,7 @@ class BackupMaker:
 
 
 def _has_snapshots(volume: Volume) -> bool:
-    return volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+    return volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
 
 
 async def _store(

@@ -38,7 +38,7 @@ from raft.store import Store
 from spec.formatting import bytes_text
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import DUMP, check_policy
-from spec.volumes.storage import Can, full_name, volume_and_slots
+from spec.volumes.storage import DriverCapability, full_name, volume_and_slots
 from spec.volumes.trash import in_trash
 
 RUNS_MAX = 256  # concurrent runs started by schedules
@@ -264,7 +264,7 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
             reply.problems.append(f"another backup or restore of volume {name} is under way")
             continue
         elif not run.id:
-            require(draft, volume, Can.FILES, "be backed up")
+            require(draft, volume, DriverCapability.FILES, "be backed up")
             run = _begin(draft, volume, find_target(draft.store, target, tenant_of(volume)).meta.name)
         else:
             draft.edit(volume).backup_status.run.scheduled = False  # so that retention spares it

@@ -40,7 +40,7 @@ from raft.store import Store
 from spec.formatting import names_text, utc_text
 from spec.volumes.anonymous import normal_target
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
-from spec.volumes.storage import Can, full_name
+from spec.volumes.storage import DriverCapability, full_name
 from spec.volumes.trash import in_trash
 
 PATH_BYTES_MAX = 4096
@@ -256,7 +256,7 @@ def _begin(
     if _waits_for_service(draft.store, volume):
         status.ClearField("run")  # its host gives it up, and the schedule still owes it
     _check_restorable(volume, request.replace, nodes)
-    require(draft, volume, Can.FILES, "be restored")
+    require(draft, volume, DriverCapability.FILES, "be restored")
     if is_template(draft, volume):
         raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
     if not request.node:

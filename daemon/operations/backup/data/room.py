@@ -24,7 +24,7 @@ from proto.data_backups_pb2 import BackupResult, RestoreGrowth
 from proto.objects_pb2 import Volume
 from spec.formatting import bytes_text
 from spec.volumes.space import what_is_full
-from spec.volumes.storage import EXT4, IMAGE, Can, capabilities
+from spec.volumes.storage import EXT4, IMAGE, DriverCapability, capabilities
 from storage.errors import StorageFailure
 from storage.restic.process import ResticFailure
 from storage.trees import is_empty
@@ -167,7 +167,11 @@ class RoomMaker:
 
     async def _usage(self, work: BackupContext, path: Path) -> DiskUsage:
         """Measures the volume's own file system, or else that of its pool."""
-        role = self.host.roles.get(work.volume.meta.id) if Can.GROW in capabilities(work.volume.storage) else None
+        role = (
+            self.host.roles.get(work.volume.meta.id)
+            if DriverCapability.GROW in capabilities(work.volume.storage)
+            else None
+        )
         if role is not None and (status := await trio.to_thread.run_sync(role.driver.space)) is not None:
             return DiskUsage.of(status)
         return await trio.to_thread.run_sync(self.meter.usage, path)

@@ -20,7 +20,7 @@ from daemon.state.draft import Draft, Plan
 from daemon.state.images import SHARED
 from daemon.workloads.images.builds import importer_for, stated_build
 from daemon.workloads.images.plan import (
-    Arrived,
+    NewImage,
     one_matching,
     plan_arrival,
     plan_prune,
@@ -72,7 +72,9 @@ class ControlImages:
         importer = importer_for(call.store, storing_importer(call.access, first.app), first.name, build)
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
-            return lambda draft: plan_arrival(draft, importer, [Arrived(each, build=build) for each in images], node_id)
+            return lambda draft: plan_arrival(
+                draft, importer, [NewImage(each, build=build) for each in images], node_id
+            )
 
         async def admit(images: Sequence[LoadedImage]) -> None:
             await call.dry_run(arrival(images))

@@ -63,7 +63,7 @@ class ControlSummaries:
             raise Refused(f"a watch needs the overview or a query, and takes at most {QUERIES_MAX} queries")
         _check(call, request.queries)
         await call.current_store()
-        sent, next_reply_s = _Sent(), 0.0
+        sent, next_reply_s = _SentState(), 0.0
         while True:
             began_s = trio.current_time()
             revision, reply = call.store.revision, await self._poll(call, request, sent)
@@ -76,7 +76,7 @@ class ControlSummaries:
             await _wait_for_change(call, revision, next_reply_s)
             await call.meter.pay(1 + len(request.queries))
 
-    async def _poll(self, call: Call, request: summaries.WatchRequest, sent: _Sent) -> summaries.WatchReply:
+    async def _poll(self, call: Call, request: summaries.WatchRequest, sent: _SentState) -> summaries.WatchReply:
         reply, lists = summaries.WatchReply(), await self._lists(call)
         for position, query in enumerate(request.queries):
             if (change := sent.change(position, await self._page(call, lists, query))) is not None:
@@ -112,7 +112,7 @@ class ControlSummaries:
         return overview
 
 
-class _Sent:
+class _SentState:
     """Tracks what a watch has sent to its client."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from daemon.server.api.port_forwarding import Forwarding
 from proto import hands_pb2 as hands
 from proto import objects_pb2 as objects
 from runtime.errors import RuntimeFailure
-from runtime.inside.copying import Copying
+from runtime.inside.copying import CopyRunner
 from runtime.inside.processes import processes_of
 from runtime.inside.usage import usage_of
 from runtime.runtime import Runtime
@@ -25,7 +25,7 @@ class TaskAccessApi:
         """`stop_task` ends a task of this host for an operator (daemon/agent/agent.py)."""
         self._runtime = runtime
         self._stop_task = stop_task
-        self._copying = Copying(runtime)
+        self._copying = CopyRunner(runtime)
         self._forwarding = Forwarding(runtime)
 
     async def stop_task(self, request: hands.StopTaskRequest, caller: Caller) -> hands.StopTaskReply:

@@ -12,7 +12,7 @@ from daemon.agent.tasks.probes import TaskProbes
 from daemon.agent.tasks.runner import Readiness
 from proto import objects_pb2 as objects
 from runtime.health.healthcheck import Check
-from runtime.health.probes import Way
+from runtime.health.probes import ProbeTarget
 
 HEALTHY, NOT_READY = objects.HEALTH_HEALTHY, objects.HEALTH_NOT_READY
 STARTING, UNHEALTHY = objects.HEALTH_STARTING, objects.HEALTH_UNHEALTHY
@@ -33,7 +33,7 @@ class Task:
         self.reachable = trio.Event()
         self.over = False
         self.probes = objects.Probes(**{kind: probe(kind) for kind in kinds})
-        way = Way("10.0.0.1", self._connect, self._execute, trio.CapacityLimiter(1))
+        way = ProbeTarget("10.0.0.1", self._connect, self._execute, trio.CapacityLimiter(1))
         self._watch = TaskProbes(self.probes, check, way, known or Readiness(False), self.said.append)
 
     async def _connect(self, port: int) -> trio.abc.Stream:

@@ -12,14 +12,14 @@ import pytest
 import trio
 import trio.testing
 
-from daemon.agent.volumes.replication import Point, Sending
+from daemon.agent.volumes.replication import Point, ReplicationSender
 from proto.objects_pb2 import Volume
 from proto.process.signals import Signal
 from proto.storage_pb2 import VolumeCopy
 from storage.errors import StorageFailure
 
 
-class RefusedWhileDropped(Sending):
+class RefusedWhileDropped(ReplicationSender):
     async def _update(self, sender: object) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.sleep_forever)
@@ -39,7 +39,7 @@ def test_transfer_that_fails_as_its_copy_is_dropped_ends_quietly() -> None:
     assert trio.run(main) == []
 
 
-class FailingAfterAMinute(Sending):
+class FailingAfterAMinute(ReplicationSender):
     codes: Iterator[grpc.StatusCode]
     attempts = 0
 

@@ -7,7 +7,7 @@ import itertools
 from daemon.state.draft import Draft
 from daemon.state.images import SHARED, Importer
 from daemon.workloads.images import plan as image_plan
-from daemon.workloads.images.plan import Arrived
+from daemon.workloads.images.plan import NewImage
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import ARCHITECTURE, OPERATING_SYSTEM, is_project_files
@@ -47,7 +47,7 @@ class Images:
     def arrive(self, name: str, character: str, index: str = "", pulled_unix_ms: int = 0) -> None:
         platform = (ARCHITECTURE, OPERATING_SYSTEM) if is_project_files(name) else ("amd64", "linux")
         image = LoadedImage(name, digest(character), digest("f"), *platform, 1000)
-        arrived = Arrived(image, digest(index) if index else "", pulled_unix_ms)
+        arrived = NewImage(image, digest(index) if index else "", pulled_unix_ms)
         self.commit(
             transaction_of(image_plan.plan_arrival, Draft(self.store, 0, self.new_id), ADMIN, [arrived], "node-1")
         )

@@ -23,7 +23,7 @@ from net.overlay.wireguard_keys import WireGuardKeys
 from net.overlay.wireguard_plan import overhead_bytes
 from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote
-from net.tasks.interfaces import Surroundings
+from net.tasks.interfaces import SharedSettings
 from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest
 from tests.simulated.world.kernel.inside import SimulatedInsideTasks
@@ -215,14 +215,14 @@ class _Interfaces:
         self._folder = host.config.host.run_folder / "netns"
 
     def create(
-        self, task_id: str, address: str, around: Surroundings, make: Callable[[Path], None] | None = None
+        self, task_id: str, address: str, around: SharedSettings, make: Callable[[Path], None] | None = None
     ) -> Path:
         if self._kernel.interfaces.get(task_id) != address:
             self._kernel.interfaces[task_id] = address
             self._kernel.notify("interface", task_id)
         return self._folder / task_id
 
-    def prefer_ipv6(self, task_id: str, address: str, around: Surroundings) -> None:
+    def prefer_ipv6(self, task_id: str, address: str, around: SharedSettings) -> None:
         """Does nothing: no simulated client chooses between addresses."""
 
     def delete(self, task_id: str) -> None:
@@ -231,7 +231,7 @@ class _Interfaces:
     def addresses(self) -> dict[str, str]:
         return dict(self._kernel.interfaces)
 
-    def mend(self, tasks: Sequence[LocalTask], around: Surroundings) -> list[str]:
+    def mend(self, tasks: Sequence[LocalTask], around: SharedSettings) -> list[str]:
         return []
 
     def clean(self) -> list[str]:

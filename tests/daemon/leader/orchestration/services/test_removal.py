@@ -16,7 +16,7 @@ from daemon.node.config.sections import Config, HostConfig
 from daemon.node.errors import Refused
 from daemon.node.rpc.caller import Caller
 from daemon.server import fairwayd
-from daemon.server.cluster_host import Running
+from daemon.server.cluster_host import RunningHost
 from daemon.server.local.api import LocalApi
 from daemon.server.machine import Machine
 from proto import control_pb2 as control
@@ -46,7 +46,7 @@ class Removal:
 
     async def run(self, _first: None, task_status: trio.TaskStatus[Any]) -> bool:
         """As ClusterHost."""
-        task_status.started(Running(self.parts, {}, {}))
+        task_status.started(RunningHost(self.parts, {}, {}))
         await self.tasks_stopped.wait()
         return True
 
