@@ -108,13 +108,15 @@ def _report(
 ) -> Report:
     report = Report("deploy", f"From `deploy` returning to N tasks running, one host, medians of {RUNS} runs")
     for count in COUNTS:
-        ours, swarm = since_return.get(("fairway", count), []), since_return.get(("swarm", count), [])
+        ours = since_return.get(("fairway", count), [])
+        swarm = since_return.get(("swarm", count), [])
         ratio = quotient(swarm, ours)
         bar = f"at least {SWARM_RATIOS_MIN[count]:g}" if ours and count in SWARM_RATIOS_MIN else ""
         met = ratio >= SWARM_RATIOS_MIN[count] if bar and ratio is not None else None
         what = f"{count} running, since the command returned"
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))
-        ours, swarm = since_start.get(("fairway", count), []), since_start.get(("swarm", count), [])
+        ours = since_start.get(("fairway", count), [])
+        swarm = since_start.get(("swarm", count), [])
         what = f"{count} running, since the command was started"
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", quotient(swarm, ours)))
     for count in COUNTS[1:]:

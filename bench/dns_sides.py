@@ -66,7 +66,8 @@ class Server:
     def lateness_ms(self) -> list[float]:
         """Returns the wake-up delays that Fairway's server has logged for another thread since the last call."""
         lines = [line.split() for line in self._log.read_text().splitlines() if line.startswith("late ")]
-        fresh, self._said = lines[self._said :], len(lines)
+        fresh = lines[self._said :]
+        self._said = len(lines)
         return [float(fields[1]) for fields in fresh]
 
 

@@ -100,7 +100,8 @@ def _report(costs: dict[tuple[str, str, str], tuple[float, float]]) -> Report:
     report = Report("idle", f"Memory and CPU of the daemons over {WATCH_SECONDS:.0f} s")
     for moment in ("idle", f"with {TASK_COUNT} tasks"):
         for ours, theirs in (("fairwayd", "dockerd"), ("containerd", "containerd")):
-            us, peer = costs.get(("fairway", moment, ours)), costs.get(("swarm", moment, theirs))
+            us = costs.get(("fairway", moment, ours))
+            peer = costs.get(("swarm", moment, theirs))
             has_bar = ours == "fairwayd" and moment == "idle"
             for position, unit, limit in ((0, "MB PSS", PSS_MB_MAX), (1, "% of a core", CPU_PERCENT_MAX)):
                 mine = [us[position]] if us else []

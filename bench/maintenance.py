@@ -59,7 +59,8 @@ def fairway(root: RootFilesystem) -> Iterator[Side]:
 def swarm(root: RootFilesystem) -> Iterator[Side]:
     with contextlib.ExitStack() as stack:
         hosts = _swarm_hosts(stack, root)
-        first, last = hosts[HOSTS[0]], hosts[CLIENT_HOST]
+        first = hosts[HOSTS[0]]
+        last = hosts[CLIENT_HOST]
         first.docker("network", "create", "--driver", "overlay", "site")
         common = [
             "--detach",

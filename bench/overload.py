@@ -71,7 +71,8 @@ def _recovery(cluster: Cluster, title: str) -> Row:
     now = cluster.fleet()
     while time.monotonic() - troubled_s < CALM_SECONDS and troubled_s - began_s < RECOVERY_SECONDS_MAX:
         time.sleep(POLL_SECONDS)
-        before, now = now, cluster.fleet()
+        before = now
+        now = cluster.fleet()
         if (now["connected"], now["ready"], now["sessions"]) != (now["hosts"], cluster.tasks, before["sessions"]):
             troubled_s = time.monotonic()
     print(f"{title}: {now['connected']} in session, {now['ready']} tasks ready", file=sys.stderr, flush=True)

@@ -85,7 +85,8 @@ def _report(
     report = Report("rollout", title)
     for label, times in (("since the command returned", since_return), ("the command included", since_start)):
         for what_order, our_order, swarm_order, barred in COMPARISONS:
-            ours, swarm = times.get(("fairway", our_order), []), times.get(("swarm", swarm_order), [])
+            ours = times.get(("fairway", our_order), [])
+            swarm = times.get(("swarm", swarm_order), [])
             ratio = quotient(swarm, ours)
             bar = f"at least {SWARM_RATIO_MIN:g}" if barred and times is since_return else ""
             met = ratio >= SWARM_RATIO_MIN if bar and ratio is not None else None

@@ -134,7 +134,8 @@ def _report(rates: Rates, memory: Memory) -> Report:
     report = Report("start", f"{COUNT} containers on one host, from the request until all are ready, {RUNS} runs")
     for peer, peer_name in (("containerd", "containerd alone"), ("runc", RUNC)):
         for at_a_time in AT_A_TIME:
-            ours, theirs = rates.get(("fairway", at_a_time), []), rates.get((peer, at_a_time), [])
+            ours = rates.get(("fairway", at_a_time), [])
+            theirs = rates.get((peer, at_a_time), [])
             share = quotient(ours, theirs)
             bar = f"at least {SHARES_MIN[peer]:g}" if at_a_time == BAR_AT else ""
             met = share >= SHARES_MIN[peer] if bar and share is not None else None

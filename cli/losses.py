@@ -40,7 +40,8 @@ class Warnings:
 
 def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
     """Corrects the plan's warning about an older commit using Git ancestry, since dates may be equal or wrong."""
-    before, after = plan.commit_before, plan.commit_after
+    before = plan.commit_before
+    after = plan.commit_after
     if (older := common_ancestor(folder, before.id, after.id)) not in (before.id, after.id):
         return
     for loss in [loss for loss in plan.losses if loss.kind == Loss.KIND_COMMIT]:

@@ -266,7 +266,8 @@ class _InFlight:
             self._selector.unregister(key.fd)
             self._step(key.data)
         now = time.monotonic()
-        passed, self._looked_seconds = now - self._looked_seconds, now
+        passed = now - self._looked_seconds
+        self._looked_seconds = now
         slept = max(passed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
         self._tally.result.slept_seconds += slept
         self._ran_seconds += passed - slept

@@ -16,7 +16,8 @@ def checksum(data: bytes) -> int:
 
 def with_tcp_checksum(addresses: bytes, segment: bytes) -> bytes:
     """Returns a TCP segment with its checksum filled in. `addresses` holds the packed source and destination."""
-    before, after = segment[:16], segment[18:]
+    before = segment[:16]
+    after = segment[18:]
     # The pseudo-headers of IPv4 and IPv6 differ only in order and padding, which do not change the sum.
     summed = addresses + struct.pack(">HH", socket.IPPROTO_TCP, len(segment)) + before + after
     return before + struct.pack(">H", checksum(summed + bytes(len(summed) % 2))) + after

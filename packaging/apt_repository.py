@@ -57,7 +57,8 @@ def signer(key: Path, *, create: bool) -> Iterator[Signer]:
 
 def publish(folder: Path, package: Path, signing: Signer) -> None:
     """Adds the package to those in the folder, which may be of other versions and architectures."""
-    pool, suite = folder / "pool", folder / "dists" / SUITE
+    pool = folder / "pool"
+    suite = folder / "dists" / SUITE
     pool.mkdir(parents=True, exist_ok=True)
     shutil.copy(package, pool)
     entries: dict[str, list[str]] = {}
@@ -67,7 +68,8 @@ def publish(folder: Path, package: Path, signing: Signer) -> None:
         entries.setdefault(email.message_from_string(control)["Architecture"], []).append(entry)
     shutil.rmtree(suite, ignore_errors=True)
     for architecture, listed in entries.items():
-        index, text = suite / COMPONENT / f"binary-{architecture}", "\n".join(listed).encode()
+        index = suite / COMPONENT / f"binary-{architecture}"
+        text = "\n".join(listed).encode()
         index.mkdir(parents=True)
         (index / "Packages").write_bytes(text)
         (index / "Packages.gz").write_bytes(gzip.compress(text, mtime=0))

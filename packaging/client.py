@@ -54,7 +54,8 @@ def build_wheel(work: Path, whole: Path) -> Path:
 
 
 def _settings() -> configparser.ConfigParser:
-    whole, own = settings(), configparser.ConfigParser()
+    whole = settings()
+    own = configparser.ConfigParser()
     required = whole["options"]["install_requires"].splitlines()
     re2 = next(line for line in required if _name(line) == RE2)
     own["metadata"] = {

@@ -40,8 +40,10 @@ COMPLETIONS = {
 
 def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = False) -> Path:
     """Builds an uncompressed package in `work`. With `on_host` it is for this machine alone, and lightly compressed."""
-    architecture, root = run("dpkg", "--print-architecture").strip(), work / "root"
-    build, docs = root / BUILD_IN_PACKAGE, root / "usr/share/doc/fairway"
+    architecture = run("dpkg", "--print-architecture").strip()
+    root = work / "root"
+    build = root / BUILD_IN_PACKAGE
+    docs = root / "usr/share/doc/fairway"
     _add_libraries(build, wheel, wheels)
     info = next(build.glob("lib/shared/fairway-*.dist-info"))
     version = info.stem.partition("-")[2]

@@ -45,13 +45,15 @@ def main() -> None:
 def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Signer) -> list[Path]:
     output: Path = arguments.output
     output.mkdir(parents=True, exist_ok=True)
-    version, whole = settings()["metadata"]["version"], whole_wheel(work)
+    version = settings()["metadata"]["version"]
+    whole = whole_wheel(work)
     package = deb.build(work, whole, output)
     wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
     for each in (package, wheels[0]):
         deb.sign(each, arguments.sign)
     say("writing the SBOM and the checksums")
-    sbom, sums = package.with_suffix(".cdx.json"), output / "SHA256SUMS"
+    sbom = package.with_suffix(".cdx.json")
+    sums = output / "SHA256SUMS"
     sbom.write_text(json.dumps(libraries.sbom(libraries.Wheels().libraries(), version, package), indent=2) + "\n")
     files = [package, *wheels, sbom]
     sums.write_text("".join(f"{digest(path)}  {path.name}\n" for path in files))

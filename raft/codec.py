@@ -165,7 +165,8 @@ def decode(content: bytes) -> Message:
 
 
 def _append(term: int, append: raft_pb2.RaftAppend) -> Append:
-    index, before = _bounded(append.previous_index), _bounded(append.previous_term)
+    index = _bounded(append.previous_index)
+    before = _bounded(append.previous_term)
     entries = []
     for entry in append.entries:
         index += 1

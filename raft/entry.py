@@ -19,7 +19,8 @@ Entry = tuple[bytes, int, int]
 TRANSACTION = 0
 NOTHING = 1
 MEMBERSHIP = 2
-_TRANSACTION_BYTE, _MEMBERSHIP_BYTE = bytes([TRANSACTION]), bytes([MEMBERSHIP])
+_TRANSACTION_BYTE = bytes([TRANSACTION])
+_MEMBERSHIP_BYTE = bytes([MEMBERSHIP])
 
 # Every log begins with it, so that the logs of all members agree on their first entry.
 FIRST_ENTRY: Entry = (bytes([NOTHING]), 1, 0)

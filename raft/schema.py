@@ -152,7 +152,9 @@ def _name_in_tenant(stored: Any) -> Key | None:
     return (stored.meta.tenant, stored.meta.name)
 
 
-CREATED, UPDATED, REMOVED = "created", "updated", "removed"
+CREATED = "created"
+UPDATED = "updated"
+REMOVED = "removed"
 TASK_REVISIONS = "task_revisions"
 
 KINDS: tuple[Kind, ...] = (

@@ -341,7 +341,8 @@ def _stamped(
     except DecodeError:
         raise _Refusal(TransactionResult.INVALID, operation, "the object cannot be read") from None
     if type(after) is objects.Cluster and isinstance(before, objects.Cluster):
-        known, wanted = level(before.feature_level), level(after.feature_level)
+        known = level(before.feature_level)
+        wanted = level(after.feature_level)
         if wanted < known:
             raise _Refusal(
                 TransactionResult.INVALID, operation, f"the cluster's feature level is {known} and never falls"

@@ -84,7 +84,9 @@ class Subscription:
 
     def take(self) -> ChangeBatch:
         """Removes and returns all queued changes without waiting. The revision is 0 if there are none."""
-        batches, self._batches, self._change_count = self._batches, deque(), 0
+        batches = self._batches
+        self._batches = deque()
+        self._change_count = 0
         changes = [change for batch in batches for change in batch.changes]
         return ChangeBatch(batches[-1].revision, changes, batches[0].resync) if batches else ChangeBatch(0)
 

@@ -9,9 +9,11 @@ from proto.audit_pb2 import AuditObject, AuditRecord, AuditRetention
 from spec.formatting import bytes_text, duration_text
 
 AGE_MS_DEFAULT = 90 * 86_400_000
-AGE_MS_MIN, AGE_MS_MAX = 60_000, 365 * 86_400_000
+AGE_MS_MIN = 60_000
+AGE_MS_MAX = 365 * 86_400_000
 BYTES_DEFAULT = 8 << 20  # every voter holds the log in memory
-BYTES_MIN, BYTES_MAX = 64 << 10, 64 << 20
+BYTES_MIN = 64 << 10
+BYTES_MAX = 64 << 20
 OBJECTS_SHOWN_MAX = 3
 
 

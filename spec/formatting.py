@@ -12,7 +12,8 @@ _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 def bytes_text(count: int) -> str:
     """Formats a size as "512 MiB" or "1.5 GiB", truncated to one decimal place."""
-    value, unit = count, 0
+    value = count
+    unit = 0
     while value >= 1024 and unit < len(_UNITS) - 1:
         value //= 1024
         unit += 1

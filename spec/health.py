@@ -241,7 +241,8 @@ PROBES = Table(
 class _Probes(Part):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         none = objects.Probes()
-        was, now = old or none, new or none
+        was = old or none
+        now = new or none
         found = [f"{kind} probe changed" for kind in PROBE_KINDS if getattr(was, kind) != getattr(now, kind)]
         return found + (["on_unhealthy changed"] if was.keep_unhealthy != now.keep_unhealthy else [])
 

@@ -373,10 +373,12 @@ class Pairs(Kind):
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         """Describes each changed entry, as in `environment LOG: info -> debug`. Hides values that look secret."""
-        was, now = old or {}, new or {}
+        was = old or {}
+        now = new or {}
         reasons = []
         for key in sorted({*was, *now}):
-            before, after = was.get(key), now.get(key)
+            before = was.get(key)
+            after = now.get(key)
             if before == after:
                 continue
             hidden = self._secret is not None and any(self._secret(key, text or "") for text in (before, after))

@@ -38,7 +38,8 @@ from spec.volumes.storage import DRIVERS, STORAGE
 
 MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"
-_BEGIN, _END = "<!-- {}: made by python -m {} -->", "<!-- end of {} -->"
+_BEGIN = "<!-- {}: made by python -m {} -->"
+_END = "<!-- end of {} -->"
 _SAME = "As in Docker"
 # Keys that are not listed here go into the first section, "Containers".
 _SECTIONS: dict[str, tuple[Field, ...]] = {
@@ -140,7 +141,8 @@ def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
     found: dict[Path, str] = {}
     texts = {path: path.read_text() for path in sorted(DOCS.rglob("*.md"))}
     for name, lines in generated.items():
-        begin, end = _BEGIN.format(name, module), _END.format(name)
+        begin = _BEGIN.format(name, module)
+        end = _END.format(name)
         path = next((path for path, text in texts.items() if begin in text and end in text), None)
         if path is None:
             raise SystemExit(f"no page in {DOCS.name}/ has a part between {begin!r} and {end!r}")

@@ -28,9 +28,11 @@ def normalise_reference(text: str) -> str:
         raise ValueError(f"{text!r} is not the name of an image: the digest must be sha256: and 64 hexadecimal digits")
     head, slash, tail = rest.partition("/")
     if slash and ("." in head or ":" in head or head == "localhost" or head.startswith("[")):
-        registry, path_and_tag = head, tail
+        registry = head
+        path_and_tag = tail
     else:
-        registry, path_and_tag = DEFAULT_REGISTRY, rest
+        registry = DEFAULT_REGISTRY
+        path_and_tag = rest
     if registry == "index.docker.io":
         registry = DEFAULT_REGISTRY
     path, colon, tag = path_and_tag.partition(":")

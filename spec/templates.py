@@ -18,7 +18,8 @@ from typing import Any
 
 CHARACTERS_MAX = 128 << 10  # per expanded template
 WORK_CHARACTERS_MAX = 1 << 20  # total length of the function arguments in one container's templates
-_TOKEN_CHARACTERS, _SPELLING_CHARACTERS = 16, 512  # the budget charged for a token and for a spelling comparison
+_TOKEN_CHARACTERS = 16  # the budget charged for a token
+_SPELLING_CHARACTERS = 512  # the budget charged for a spelling comparison
 NESTING_LEVELS_MAX = 16
 SPELLINGS_MAX = 4  # names per string that are checked for being misspelled placeholders
 LABELS = ".Service.Labels"
@@ -202,9 +203,11 @@ class _Parser:
 
     def _choice(self, tokens: list[str], level: int) -> _Expression:
         condition = _pipeline(tokens, level, self._known, self._budget)
-        (then, ending), otherwise = self._block(level), _constant("")
+        (then, ending) = self._block(level)
+        otherwise = _constant("")
         if ending[:2] == ["else", "if"]:
-            otherwise, ending = self._choice(ending[2:], level + 1), ["end"]
+            otherwise = self._choice(ending[2:], level + 1)
+            ending = ["end"]
         elif ending == ["else"]:
             otherwise, ending = self._block(level)
         if ending != ["end"]:

@@ -20,9 +20,14 @@ from spec.stored import STORED_BY_NAME
 from spec.table import Field
 from spec.webhook_bodies import headers_in, template_problem
 
-ALL, WARNING, AUDIT, ALERT = "all", "warning", "audit", "alert"  # ALL includes neither AUDIT nor ALERT
+ALL = "all"  # includes neither AUDIT nor ALERT
+WARNING = "warning"
+AUDIT = "audit"
+ALERT = "alert"
 CRITICAL_ALERTS = f"{ALERT}.critical"
-STARTTLS, IMPLICIT_TLS, PLAIN_SMTP = "smtp", "smtps", "smtp+insecure"
+STARTTLS = "smtp"
+IMPLICIT_TLS = "smtps"
+PLAIN_SMTP = "smtp+insecure"
 MAIL_PORTS = {STARTTLS: 587, IMPLICIT_TLS: 465, PLAIN_SMTP: 25}
 PORTS = {"http": 80, "https": 443, **MAIL_PORTS}
 HEARTBEAT_INTERVAL_MS = 60_000

@@ -49,7 +49,8 @@ def differences(new: Sequence[Extent], old: Sequence[Extent]) -> Iterator[Range]
         return extents[index] if index >= 0 and offset < extents[index][1] else None
 
     for start, end in itertools.pairwise(sorted({edge for extent in (*new, *old) for edge in extent[:2]})):
-        after, before = at(new, start), at(old, start)
+        after = at(new, start)
+        before = at(old, start)
         if after is None and before is not None:
             yield start, end, False
         elif after is not None and (before is None or after[2] is None or after[2] != before[2]):

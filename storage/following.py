@@ -86,7 +86,8 @@ def names_of(kept: Iterable[KeptFile]) -> str:
 
 
 def _plan(root: int, before: ShippedTree, after: ShippedTree) -> Update:
-    old, new = entries_of(before), entries_of(after)
+    old = entries_of(before)
+    new = entries_of(after)
     return plan_update(old, read_at(root, old.keys() | new.keys()), new)
 
 

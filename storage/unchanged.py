@@ -57,7 +57,8 @@ class Unchanged:
     def _compare(self, data: Path, known: _CachedRecord) -> bool:
         root = os.open(data, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
-            before, known.signature = known.signature, _signature(root, known.expected)
+            before = known.signature
+            known.signature = _signature(root, known.expected)
             if known.signature is None or known.signature == before:
                 return known.signature is not None and known.unchanged
             found = {entry.path: entry for entry in read_all(root) if entry.path}

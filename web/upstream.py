@@ -228,7 +228,8 @@ class Upstream:
 
     def _retire(self) -> None:
         """Stops using the connection for new calls. Its open calls continue."""
-        opened, self._opened = self._opened, None
+        opened = self._opened
+        self._opened = None
         if opened is not None:
             self._connection = opened.connection.successor(failed=opened.failed)
             if not opened.calls:

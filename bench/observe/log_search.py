@@ -71,7 +71,8 @@ def measure() -> Report:
         size_bytes = sum(path.stat().st_size for path in paths)
         report = Report("observe", f"Searching {size_bytes / 1e9:.2f} GB of logs of {TASKS} tasks on {HOSTS} hosts")
         for name, (ours, greps) in CASES.items():
-            fairways, peers = Times(), Times()
+            fairways = Times()
+            peers = Times()
             for _ in range(RUNS):
                 hits = _run([str(program_folder() / "fairway"), "logs", "search", *ours], socket, fairways)
                 if hits != (expected := _run(["grep", *greps, *map(str, paths)], socket, peers)):

@@ -146,7 +146,8 @@ def _report(
 ) -> Report:
     report = Report("raft", f"Three members, every write on the disks of a majority, values of {VALUE_BYTES} bytes")
     for what, clients in LOADS:
-        mine, theirs = ours.loads.get((what, clients), []), etcd.loads.get((what, clients), [])
+        mine = ours.loads.get((what, clients), [])
+        theirs = etcd.loads.get((what, clients), [])
         if clients == 1:
             for name, values in (("median", "p50_ms"), ("99th percentile", "p99_ms")):
                 row = _compared(f"{what}, one client, {name}", "ms", mine, theirs, values, larger_is_better=False)

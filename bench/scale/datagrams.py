@@ -62,7 +62,10 @@ class Datagrams:
 
     def _tunnelled(self, data: bytes, own: bytes, peer: Peer) -> None:
         """Answers a probe inside VXLAN, by swapping the addresses and ports of each layer."""
-        vxlan, ethernet, ip, udp = data[:8], data[8:22], data[22:42], data[42:50]
+        vxlan = data[:8]
+        ethernet = data[8:22]
+        ip = data[22:42]
+        udp = data[42:50]
         if ethernet[12:] != b"\x08\x00" or not (asked := frame.read(data[50:])) or asked.kind != frame.REQUEST:
             return
         answer = frame.answer(asked.nonce)

@@ -258,7 +258,8 @@ class Host:
         status = self._statuses.get(task_id)
         if status is None or state <= status.state:
             return
-        status.state, status.ready = state, state == objects.TASK_STATE_RUNNING
+        status.state = state
+        status.ready = state == objects.TASK_STATE_RUNNING
         if status.ready:
             status.started_unix_ms = unix_ms()
             status.pid = 4242

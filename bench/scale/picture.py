@@ -13,7 +13,10 @@ from bench.scale.measure import QUANTITIES, TARGET_SIZES, Quantity, shown
 COLUMNS = 3
 WIDTH = 290  # of a panel
 HEIGHT = 190  # of a panel
-LEFT, RIGHT, TOP, BOTTOM = 46, 22, 40, 30  # its margins
+LEFT = 46  # left margin
+RIGHT = 22  # right margin
+TOP = 40  # top margin
+BOTTOM = 30  # bottom margin
 MEASURED = "#0b62a4"
 TARGET = "#b3401c"
 GRID = "#dddddd"
@@ -29,7 +32,8 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
     legend = [("● measured", MEASURED), ("○ target", TARGET), ("hosts from left to right;", "black")]
     legend.append(("both axes are logarithmic", "black"))
     panels.append("".join(_text(LEFT, 70 + 20 * row, label, "start", ink) for row, (label, ink) in enumerate(legend)))
-    width, height = COLUMNS * WIDTH, math.ceil(len(panels) / COLUMNS) * HEIGHT
+    width = COLUMNS * WIDTH
+    height = math.ceil(len(panels) / COLUMNS) * HEIGHT
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" style="font: 11px sans-serif">',
         f'<rect width="{width}" height="{height}" fill="white"/>',
@@ -42,7 +46,8 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
 def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]) -> Iterator[str]:
     targets = dict(zip(TARGET_SIZES, quantity.targets, strict=False))
     powers = [math.log10(value) for value in (*values.values(), *quantity.targets)] or [0]
-    low, high = math.floor(min(powers)), math.floor(max(powers)) + 1
+    low = math.floor(min(powers))
+    high = math.floor(max(powers)) + 1
 
     def x(size: int) -> float:
         return round(LEFT + math.log(size / sizes[0], sizes[-1] / sizes[0]) * (WIDTH - LEFT - RIGHT), 1)

@@ -72,7 +72,8 @@ def by_files() -> Iterator[Row]:
     """Times starts on a volume with many files. All are in the top folder, so even a listing would show."""
     for name, volume in OWNED.items():
         with FairwaySide(base_root()) as side:
-            empty, full = VolumeTask(side, "empty", volume), VolumeTask(side, "full", volume)
+            empty = VolumeTask(side, "empty", volume)
+            full = VolumeTask(side, "full", volume)
             full.start()
             for first in range(0, FILE_COUNT, FILES_AT_ONCE):
                 full.run("sh", "-ec", f"cd {PATH}; seq {first + 1} {first + FILES_AT_ONCE} | xargs touch")

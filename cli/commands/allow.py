@@ -59,10 +59,12 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    kind, value = options.kind, options.value
+    kind = options.kind
+    value = options.value
     is_limit = kind == "limit"
     if is_limit:
-        kind, value = value, ""
+        kind = value
+        value = ""
         if kind not in LIMITED:
             raise CommandFailed("allow rm", f"write: fairway allow rm limit {' or '.join(LIMITED)}", EXIT_USAGE)
     elif kind in _WITH_VALUE and not value:

@@ -280,7 +280,8 @@ def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.
     """Parses "web=3", or "web" with `--replicas 3`, into a request."""
     service, equals, count = text.rpartition("=")
     if not equals and options.replicas:
-        service, count = text, options.replicas
+        service = text
+        count = options.replicas
     if not service or not (count.isascii() and count.isdigit()):
         following = options.counts[number + 1 : number + 2]
         asked = following[0] if following and following[0].isdecimal() else options.replicas or "3"

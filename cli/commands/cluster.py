@@ -235,7 +235,8 @@ def status(options: argparse.Namespace) -> int:
 
 def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
     """Prints the problems whose alert does not fire: they are new, planned or ignored."""
-    known, shown = problems_if_known(cluster), {(each.subject_id, each.meta.name) for each in alerts}
+    known = problems_if_known(cluster)
+    shown = {(each.subject_id, each.meta.name) for each in alerts}
     if known is not None and (
         lines := summaries(each for each in known.problems if (each.subject_id, each.name) not in shown)
     ):

@@ -40,9 +40,11 @@ def config(options: argparse.Namespace) -> int:
         if choices.checks and not choices.keeps_variables:
             _validate(model)
         return EXIT_OK
-    form, target = options.format, options.output
+    form = options.format
+    target = options.output
     if target in FORMATS:
-        form, target = target, ""
+        form = target
+        target = ""
     wanted = next((name for name in _LISTS if getattr(options, name)), "")
     if wanted:
         text = "".join(f"{line}\n" for line in _LISTS[wanted](model))

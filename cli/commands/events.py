@@ -47,7 +47,8 @@ def events(options: argparse.Namespace) -> int:
             continue
         key = event.SerializeToString(deterministic=True)
         if event.revision > last_revision:
-            last_revision, request.since_unix_ms = event.revision, max(1, event.unix_ms)
+            last_revision = event.revision
+            request.since_unix_ms = max(1, event.unix_ms)
             overlap.clear()
         elif key in overlap:
             continue

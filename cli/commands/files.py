@@ -16,7 +16,8 @@ from cli.progress.rollouts import FollowedRollout
 from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 
-_SECRET, _CONFIG = objects_pb2.FILE_KIND_SECRET, objects_pb2.FILE_KIND_CONFIG
+_SECRET = objects_pb2.FILE_KIND_SECRET
+_CONFIG = objects_pb2.FILE_KIND_CONFIG
 _KIND_NAMES = {_SECRET: "secret", _CONFIG: "config"}
 _KINDS = {word: kind for kind, word in _KIND_NAMES.items()}
 

@@ -115,7 +115,8 @@ def run(options: argparse.Namespace) -> int:
         service = reply.service.meta.name
         revision = reply.revision
     else:
-        app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE
+        app = f"{APP_PREFIX}{secrets.token_hex(4)}"
+        service = IMAGE_SERVICE
         options.about = "image/"
         revision = _run_image(cluster, operation, app, request)
     if options.detach:

@@ -161,11 +161,14 @@ def _duration(value: object) -> str:
 
 
 # The _SET variants keep false and 0 in the output, because those differ from an unset value.
-FLAG, FLAG_SET = Converted(_flag, False), Converted(_flag)
-WHOLE, WHOLE_SET = Converted(_whole, 0), Converted(_whole)
+FLAG = Converted(_flag, False)
+FLAG_SET = Converted(_flag)
+WHOLE = Converted(_whole, 0)
+WHOLE_SET = Converted(_whole)
 NUMBER = Converted(_number, 0)
 SIZE = Converted(_size, "0")
-DURATION, DURATION_SET = Converted(_duration, "0s"), Converted(_duration)
+DURATION = Converted(_duration, "0s")
+DURATION_SET = Converted(_duration)
 NUMBER_AS_TEXT = Converted(number_text, "")
 
 

@@ -72,7 +72,8 @@ def same_port(node: Node) -> str:
     if node.is_scalar:
         return str(node.value)
     port = {key: child.value for key, child in node.value.items()}
-    address, protocol = port.get("host_ip") or "0.0.0.0", port.get("protocol") or "tcp"  # noqa: S104
+    address = port.get("host_ip") or "0.0.0.0"  # noqa: S104
+    protocol = port.get("protocol") or "tcp"
     return f"{address}:{port.get('published')}:{port.get('target')}/{protocol}"
 
 

@@ -17,7 +17,8 @@ _CONSTANTS: dict[str, object] = {
 _INTEGER = re.compile(r"([-+]?)(?:0[xX]([0-9a-fA-F]+)|0[bB]([01]+)|0[oO]([0-7]+)|0([0-7]+)|(0|[1-9][0-9]*))")
 _BASES = (16, 2, 8, 8, 10)
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
-_INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 64) - 1
+_INTEGER_MIN = -(1 << 63)
+_INTEGER_MAX = (1 << 64) - 1
 _TAG = "tag:yaml.org,2002:"
 
 

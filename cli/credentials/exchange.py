@@ -149,7 +149,8 @@ def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> E
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # `_verify` checks the server before the request is sent.
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     try:
         with closing(plain):
             plain.settimeout(GREETING_SECONDS_MAX)

@@ -72,7 +72,8 @@ class TokenSession:
             ticket.addresses.extend(
                 voter for voter in self._answer.reply.credential.voters if voter not in ticket.addresses
             )
-        is_first, self._answer = self._answer is None, self._exchange(ticket, patient)
+        is_first = self._answer is None
+        self._answer = self._exchange(ticket, patient)
         if is_first and (notice := self._answer.reply.credential.expiry_notice):
             output.warn(f"{notice}; ask an admin for the new secret from `fairway auth token renew`")
         self._answered_s = now_s

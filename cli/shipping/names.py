@@ -7,7 +7,8 @@ import os
 import re
 from pathlib import Path
 
-_FOLDER, _FILE = "folder", "file"
+_FOLDER = "folder"
+_FILE = "file"
 _NAME_LENGTH_MAX = 63
 _HASH_LENGTH = 6
 _PLAIN = re.compile(r"[A-Za-z0-9_-]+")

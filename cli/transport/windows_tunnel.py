@@ -21,7 +21,8 @@ def start(command: list[str], end: socket.socket, errors: IO[bytes]) -> subproce
     """Runs a program whose input and output are copied from and to `end`."""
     pipe = subprocess.PIPE
     process = subprocess.Popen(command, bufsize=0, stdin=pipe, stdout=pipe, stderr=errors, creationflags=_OWN_GROUP)
-    inward, outward = end.dup(), end.dup()
+    inward = end.dup()
+    outward = end.dup()
 
     def send() -> None:
         assert process.stdin is not None

@@ -216,7 +216,8 @@ def issue_secret(store: Store, account: Account, actor: str, addresses: Sequence
     if account.kind == Account.KIND_TOKEN:
         account.addresses[:] = [each.SerializeToString() for each in addresses]
     ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
-    account.secret_sha256, account.created_by = tickets.digest(ticket.secret), actor
+    account.secret_sha256 = tickets.digest(ticket.secret)
+    account.created_by = actor
     return tickets.encode(tickets.INVITATION if account.kind == Account.KIND_USER else tickets.TOKEN, ticket)
 
 
@@ -275,7 +276,8 @@ def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.
 
 
 def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.AccountReply:
-    account, grant = deepcopy(find_account(draft.store, request.name)), settled_grant(draft.store, request.grant)
+    account = deepcopy(find_account(draft.store, request.name))
+    grant = settled_grant(draft.store, request.grant)
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)

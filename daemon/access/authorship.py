@@ -20,7 +20,8 @@ def set_actor(builder: TransactionBuilder, store: Store, actor: str, peer: PeerI
     """Sets the actor of each new service version, for `service history`, and of what `auth revoke` lists."""
     author = Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf) if peer is not None else None
     for change in builder.changes(store.get, ("services",)):
-        before, after = cast(Service | None, change.before), cast(Service | None, change.after)
+        before = cast(Service | None, change.before)
+        after = cast(Service | None, change.after)
         if after is not None and (before is None or before.generation != after.generation):
             (after.rollout if after.rollout.generation == after.generation else after).actor = actor
             may_revert = after.spec.update.failure_action or after.spec.rollout.HasField("check")
@@ -33,7 +34,8 @@ def set_actor(builder: TransactionBuilder, store: Store, actor: str, peer: PeerI
             release.author.CopyFrom(author)
             builder.amend(release)
     for change in builder.changes(store.get, _WITH_CREATOR):
-        old, new = cast(Any, change.before), cast(Any, change.after)
+        old = cast(Any, change.before)
+        new = cast(Any, change.after)
         if new is not None:
             new.created_by = actor if old is None else old.created_by
             builder.amend(new)

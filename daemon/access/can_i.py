@@ -69,7 +69,9 @@ def _rule(action: str) -> Rule:
 
 def _check_within_tenant(store: Store, access: Access, named: str) -> str:
     """Checks a caller who has the verb in some apps only. Returns a limit to mention. Raises Refused."""
-    rights, verb, tenant = access.rights, access.verb, access.tenant
+    rights = access.rights
+    verb = access.verb
+    tenant = access.tenant
     grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
     if not named:
         return "only in " + " and ".join(map(reach_text, grants))

@@ -80,7 +80,8 @@ def plan_new_key(draft: Draft, peer: PeerIdentity, key: PublicKey) -> None:
         return
     account = _with_key(account, public_key_sha256(key))
     if account.invitation_expires_unix_ms:  # it was accepted after the backup that this state comes from
-        account.public_key_sha256, account.invitation_expires_unix_ms = public_key_sha256(key), 0
+        account.public_key_sha256 = public_key_sha256(key)
+        account.invitation_expires_unix_ms = 0
     draft.update(account)
 
 
@@ -94,7 +95,8 @@ def plan_admin(draft: Draft, admin: RecordAdminRequest) -> None:
     )
     account = _with_key(before or first, admin.public_key_sha256)
     if not account.issued_on:
-        account.issued_on, account.issued_unix_ms = admin.issued_on, admin.issued_unix_ms
+        account.issued_on = admin.issued_on
+        account.issued_unix_ms = admin.issued_unix_ms
     if before is None:
         draft.create(account)
         return

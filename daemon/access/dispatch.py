@@ -34,7 +34,9 @@ def dispatched(
     voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
 ) -> dict[str, Callable[..., Any]]:
     """Returns a wrapped handler for each method of Control, by Python name. Handlers get a `Call`, not the `Caller`."""
-    methods, limits, gate = map(Method.of, CONTROL.methods), Limits(), BusyGate(voter)
+    methods = map(Method.of, CONTROL.methods)
+    limits = Limits()
+    gate = BusyGate(voter)
     return {
         each.python_name: partial(_serve, voter, limits, gate, each, handlers[each.python_name], around)
         for each in methods
@@ -72,7 +74,8 @@ async def _serve(
         try:
             reply = await (call.handler or handler)(request, call, *(partial(_send, call, each) for each in send))
         except Refused as refused:
-            rights, verb = access.rights, access.verb
+            rights = access.rights
+            verb = access.verb
             app = named if isinstance(named := getattr(request, "app", ""), str) else ""
             if refused.kind is Kind.NOT_FOUND and access.tenant_scoped and not rights.has(verb, access.tenant, app):
                 hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app

@@ -112,7 +112,8 @@ class Enforcement:
         stream.scope.deadline = self._confirmed_s + STALE_S_MAX if stream.call.caller.has_account else math.inf
 
     def _check(self, stream: _Stream) -> None:
-        call, before = stream.call, stream.call.access
+        call = stream.call
+        before = stream.call.access
         rights = rights_of(self._voter.store, call.caller.peer, clock.unix_ms())
         if rights == stream.rights:
             return

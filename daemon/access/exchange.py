@@ -54,7 +54,8 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
         end_unix_ms = end_unix_ms or now_unix_ms + REGION_CERTIFICATE_MS
     if account.kind == Account.KIND_TOKEN or not end_unix_ms:
         end_unix_ms = min(filter(None, (end_unix_ms, now_unix_ms + SHORT_CERTIFICATE_MS)))
-    cluster, valid_ms = cluster_of(store), end_unix_ms - now_unix_ms
+    cluster = cluster_of(store)
+    valid_ms = end_unix_ms - now_unix_ms
     authority = open_for_clients(cluster, identity)
     caller = GetCallerReply(
         actor=actor_of(account),
@@ -82,7 +83,8 @@ class AccountExchange:
         self._exchanges = AttemptLimiter(EXCHANGES_PER_SECOND_MAX, 1000, _ACCOUNTS_TALLIED_MAX)
 
     async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
-        key, voter = requested_key(request), self._voter
+        key = requested_key(request)
+        voter = self._voter
         account = _authenticate(await voter.current_store(), request, key, clock.unix_ms())
         self._memory.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
         now_ms = trio.current_time() * 1000
@@ -94,7 +96,8 @@ class AccountExchange:
 
             def plan(draft: Draft) -> None:
                 accepted = deepcopy(_authenticate(draft.store, request, key, draft.now_unix_ms))
-                accepted.public_key_sha256, accepted.invitation_expires_unix_ms = keys.public_key_sha256(key), 0
+                accepted.public_key_sha256 = keys.public_key_sha256(key)
+                accepted.invitation_expires_unix_ms = 0
                 draft.update(accepted)
 
             await voter.leading().writer.commit(plan, actor_of(account))

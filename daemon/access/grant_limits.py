@@ -43,7 +43,11 @@ def check_grant_limits(store: Store, access: Access, tenant: str, changes: Seque
 
 class _ChangedApp:
     def __init__(self, store: Store, access: Access, tenant: str, app: str, changes: Sequence[Change]) -> None:
-        self._store, self._access, self._tenant, self._app, self._changes = store, access, tenant, app, changes
+        self._store = store
+        self._access = access
+        self._tenant = tenant
+        self._app = app
+        self._changes = changes
         self._before = [each for each in store.table(objects.Service).by("app", (tenant, app)) if not each.removing]
         after = {each.meta.id: each for each in self._before} | {each.id: each.after for each in changes}
         self._after = [each for each in after.values() if isinstance(each, objects.Service) and not each.removing]
@@ -68,7 +72,8 @@ class _ChangedApp:
             yield f"may change only previews, and app {self._app} is not one{advice}"
 
     def _of_images(self, grant: Grant) -> Iterator[str]:
-        scopes, table = app_scopes(self._store, self._tenant, self._app), self._store.table(objects.Image)
+        scopes = app_scopes(self._store, self._tenant, self._app)
+        table = self._store.table(objects.Image)
         known = {digest for each in self._before for digest in digests_of(each)}
         for digest in sorted({digest for each in self._after for digest in digests_of(each)} - known):
             images = [each for each in table.by("manifest", digest) if scope_of(each) in scopes]
@@ -99,7 +104,8 @@ class _ChangedApp:
                 )
 
     def _is_of_other_app(self, name: str) -> bool:
-        access, apps = self._access, self._store.table(objects.App)
+        access = self._access
+        apps = self._store.table(objects.App)
         return any(
             apps.unique("name", (self._tenant, app)) and not access.rights.has(access.verb, self._tenant, app)
             for app in (name[:index] for index, character in enumerate(name) if character == "_")

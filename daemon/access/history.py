@@ -41,9 +41,11 @@ def record_owner(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[
     peer = caller.peer
     account = store.get(Account, peer.name) if peer is not None and caller.has_account else None
     if account is None or peer is None:
-        actor, tenants = caller.actor, set() if caller.has_account else {""}
+        actor = caller.actor
+        tenants = set() if caller.has_account else {""}
     else:
-        actor, tenants = actor_in_call(account, peer), {grant.tenant for grant in account.grants}
+        actor = actor_in_call(account, peer)
+        tenants = {grant.tenant for grant in account.grants}
     exists = asked == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", asked) is not None
     if rule.scope is not Scope.CLUSTER and exists and tenants & {"", asked}:
         return actor, asked
@@ -51,5 +53,6 @@ def record_owner(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[
 
 
 def _covers(store: Store, access: Access, tenant: str, app: str, unix_ms: int) -> bool:
-    rights, verb = access.rights, access.verb
+    rights = access.rights
+    verb = access.verb
     return rights.has(verb) or (rights.has(verb, tenant, app) and not predates_tenant(store, tenant, unix_ms))

@@ -20,7 +20,8 @@ from spec.registries import admin_settings
 
 def importer_of(access: Access) -> Importer:
     """Returns where the call stores images: in its whole tenant, or else in each app that it has a grant for."""
-    rights, tenant = access.rights, access.tenant
+    rights = access.rights
+    tenant = access.tenant
     if rights.has(access.verb, tenant):
         scopes = [ImageScope(tenant) if access.isolated else SHARED]
     else:
@@ -72,7 +73,8 @@ def needs_admin(change: Change) -> bool:
 def readable_config(access: Access, image: objects.Image, config: bytes) -> bytes:
     """Returns an image's configuration as JSON. A caller who may not deploy the image gets no environment values and
     no build history, which repeats them and the build arguments."""
-    rights, tenant = access.rights, access.tenant_of(image)
+    rights = access.rights
+    tenant = access.tenant_of(image)
     if rights.has(Verb.DEPLOY, tenant, image.app) if image.app else rights.has_within(Verb.DEPLOY, tenant):
         return config
     document = json.loads(config)

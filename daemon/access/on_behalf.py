@@ -24,7 +24,8 @@ from raft.store import Store
 
 def admit(draft: Draft, cause: Cause, plan: Plan[object]) -> None:
     """Runs the plan and adds an audit record, or raises Refused before any change."""
-    store, tenant = draft.store, cause.tenant
+    store = draft.store
+    tenant = cause.tenant
     plan(trial := draft.scratch())
     is_isolated = isolated_tenant(store, tenant) is not None
     access = Access(_rights_now(store, cause), Verb.DEPLOY, tenant, tenant_scoped=True, isolated=is_isolated)
@@ -46,7 +47,8 @@ def _rights_now(store: Store, cause: Cause) -> Rights:
     Expiry does not count, since a pipeline's token ends with its job. An author who is gone or unknown keeps only the
     right to the app itself, so that an ordinary app still returns to a release that works.
     """
-    author, root = cause.author, rights_of(store, None, 0)
+    author = cause.author
+    root = rights_of(store, None, 0)
     if author is None or (not author.kind and cause.actor == root.actor):
         return root
     if author.kind:

@@ -17,10 +17,12 @@ from proto.rules.metadata import TOO_FAST
 
 CALLS_PER_SECOND_WHILE_BUSY = 2  # of admins, and as many of all others
 BURST_S = 2.0
-LIGHT_CALLS_PER_SECOND, LIGHT_BURST_S = 1, 20.0  # of one tenant in that lane
+LIGHT_CALLS_PER_SECOND = 1  # of one tenant in that lane
+LIGHT_BURST_S = 20.0
 LIGHT_TENANTS_AT_ONCE = 4  # the lane carries the calls of so many
 WAIT_S_MAX = 2.0
-REFUSAL_PAUSE_S_MIN, REFUSAL_PAUSE_S_MAX = 1.0, 3.0  # clients call again as soon as they are refused
+REFUSAL_PAUSE_S_MIN = 1.0  # clients call again as soon as they are refused
+REFUSAL_PAUSE_S_MAX = 3.0
 PAUSING_MAX = 1_024  # calls; further ones are refused at once
 BUSY = "the leader is busy and has not begun this call; try again in a few seconds"
 
@@ -37,7 +39,8 @@ class BusyGate:
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._of_admins, self._of_others = LeakyBucket(BURST_S), LeakyBucket(BURST_S)
+        self._of_admins = LeakyBucket(BURST_S)
+        self._of_others = LeakyBucket(BURST_S)
         self._of_shares: dict[str, LeakyBucket] = {}
         self._light = LeakyBucket(LIGHT_BURST_S)
         self._pausing = 0

@@ -88,15 +88,18 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
         and any(each.container.host_processes for each in specs.values())
     ):
         powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
-    node, permissions = store.get(objects.Node, task.node_id) or objects.Node(), permissions_of(store)
+    node = store.get(objects.Node, task.node_id) or objects.Node()
+    permissions = permissions_of(store)
     lacking = [(ask, who) for ask, who in powers if denied_on_node(node, [ask], who, permissions)]
     _refuse(rights, f"enter {task.app}/{task.meta.name}", lacking)
 
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
     """Returns what changes for non-isolated tenants when an account gets these grants, which `store` still lacks."""
-    store, given = unfiltered(store), deployed_to(grants)
-    strictness, found = Strictness(store), []
+    store = unfiltered(store)
+    given = deployed_to(grants)
+    strictness = Strictness(store)
+    found = []
     for name in sorted(tenant.meta.name for tenant in store.table(objects.Tenant)):
         if name in strictness or given.isdisjoint(("", name)):
             continue
@@ -160,11 +163,13 @@ def _requirements(store: Store, asker: Requester, spec: objects.ServiceSpec, spe
 
 def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -> list[Requirement]:
     """Returns the undelegated permissions on any host that the scheduler, which counts all permissions, may choose."""
-    asker, spec = _asker(service), service.spec
+    asker = _asker(service)
+    spec = service.spec
     powers = list(_requirements(store, asker, spec, specs))
     if not powers:
         return []
-    permissions, needed = permissions_of(store), constraints.parse_all(spec.constraints)
+    permissions = permissions_of(store)
+    needed = constraints.parse_all(spec.constraints)
     placed_as = replace(Requester.deploying(store, asker.tenant, asker.app, asker.service), strict=False)
     nodes = [
         node
@@ -179,7 +184,8 @@ def _addresses(store: Store, before: objects.Service | None, after: objects.Serv
     """Returns the new floating addresses that lack a permission. Isolated tenants need a grant instead."""
     if isolated_tenant(store, after.meta.tenant) is not None:
         return []
-    had, asker = before.spec.floating_addresses if before is not None else (), _asker(after)
+    had = before.spec.floating_addresses if before is not None else ()
+    asker = _asker(after)
     asked = [HostAccess(ADDRESS, each) for each in after.spec.floating_addresses if each not in had]
     return [(ask, asker) for ask in denied_on_node(objects.Node(), asked, asker, permissions_of(store))]
 

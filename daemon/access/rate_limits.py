@@ -166,7 +166,8 @@ class Limits:
 
     def _budget(self, owner: str, calls_per_second: float, streams_max: int) -> _Budget:
         budget = self._budgets.setdefault(owner, _Budget(owner))
-        budget.calls_per_second, budget.streams_max = calls_per_second, streams_max
+        budget.calls_per_second = calls_per_second
+        budget.streams_max = streams_max
         return budget
 
     def _sweep(self) -> None:

@@ -57,7 +57,8 @@ class RevocationCache:
     async def run(self, peers: Peers, leader: Callable[[], Leader | None]) -> None:
         while True:
             self._changed = changed = trio.Event()
-            saved, returned = await self._save(), await self._return_missing(peers, leader())
+            saved = await self._save()
+            returned = await self._return_missing(peers, leader())
             with trio.move_on_after(float("inf") if saved and returned else RETRY_S):
                 await changed.wait()
 

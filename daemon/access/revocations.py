@@ -33,7 +33,8 @@ _NAME_CHARACTERS_MAX = 300
 def revocation_key(store: Store, identity: Identity) -> bytes:
     """Returns the key for the proofs, which is the same in every backup: it is derived from the first cluster key,
     and stored when that is replaced. Raises Refused on a worker."""
-    cluster, cluster_key = cluster_of(store), cluster_key_for(store, identity)
+    cluster = cluster_of(store)
+    cluster_key = cluster_key_for(store, identity)
     if cluster.revocation_key_sealed:
         return unseal(cluster_key, cluster.revocation_key_sealed, ca_context(cluster.meta.id))
     return hmac.digest(cluster_key, b"fairway/revocations", hashlib.sha256)
@@ -73,7 +74,8 @@ def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trust
             continue
         if not trusted and not hmac.compare_digest(given.proof, _proof(given, key)):
             continue
-        account, bans = accounts.get(identifier), given.HasField("banned")
+        account = accounts.get(identifier)
+        bans = given.HasField("banned")
         name = given.meta.name[:_NAME_CHARACTERS_MAX].partition("/")[2]
         if account is not None:
             if not account.revoked_unix_ms:

@@ -127,7 +127,8 @@ def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
     """Yields the intersection of two lists of grants. Roles from newer builds allow nothing."""
     for one in ours:
         for other in theirs:
-            tenant, app = one.tenant or other.tenant, other.app if covers_app(one.app, other.app) else one.app
+            tenant = one.tenant or other.tenant
+            app = other.app if covers_app(one.app, other.app) else one.app
             if (
                 other.tenant in ("", tenant)
                 and covers_app(other.app, app)

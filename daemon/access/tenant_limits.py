@@ -50,9 +50,11 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
 
 def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
     if isinstance(after, objects.Service):
-        name, problems = f"service {after.app}/{after.meta.name}", _service_problems
+        name = f"service {after.app}/{after.meta.name}"
+        problems = _service_problems
     elif isinstance(after, objects.Volume):
-        name, problems = f"volume {full_name(after)}", _volume_problems
+        name = f"volume {full_name(after)}"
+        problems = _volume_problems
     else:
         return
     known = set(problems(tenant, before)) if before is not None else ()
@@ -60,7 +62,8 @@ def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[
 
 
 def _service_problems(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
-    name, spec = tenant.meta.name, service.spec
+    name = tenant.meta.name
+    spec = service.spec
     if (priority := spec.precedence.priority) > max(tenant.priority_max, 0):
         hint = grant_hint(name, "max-priority", priority)
         yield f"has priority {priority}, and tenant {name} may have {tenant.priority_max} at most; {hint}"

@@ -37,7 +37,8 @@ OLD_SECRETS_MAX = 4  # per token: how many old secrets may be valid at once
 
 def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_key: bytes) -> RenewTokenReply:
     """Gives a token a new secret, and limits all its earlier ones to the overlap. Raises Refused."""
-    store, now_unix_ms = draft.store, draft.now_unix_ms
+    store = draft.store
+    now_unix_ms = draft.now_unix_ms
     token = find_account(store, request.name)
     _check(token, request)
     valid_ms = request.valid_ms if request.HasField("valid_ms") else _lifetime_ms(token)

@@ -41,7 +41,9 @@ def planning_view(store: Store, access: Access) -> Store:
 
 def may_use(access: Access, stored: Any) -> bool:
     """Returns whether the caller has the call's verb on an object of a tenant that the call reaches."""
-    rights, verb, tenant = access.rights, access.verb, access.tenant_of(stored)
+    rights = access.rights
+    verb = access.verb
+    tenant = access.tenant_of(stored)
     if images.is_hidden(access, stored):
         return False
     if isinstance(stored, objects.Volume) and stored.trash.foreign and not rights.is_admin:
@@ -63,7 +65,8 @@ def _in_tenants(access: Access, stored: Any) -> Any:
 
 
 def _readable(store: Store, access: Access, stored: Any, redacted: bool = True) -> Any:
-    rights, owner = access.rights, owner_of(stored)
+    rights = access.rights
+    owner = owner_of(stored)
     if owner is Owner.TENANT:
         if _in_tenants(access, stored) is None or not may_use(access, stored):
             return None

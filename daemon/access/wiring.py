@@ -31,7 +31,8 @@ def audit(parts: Parts) -> Iterator[Feature]:
     own = parts.voter_parts
     yield Feature(host_handlers=[AuditApi(own.audit if own is not None else None)])
     if own is not None:
-        voter, index = own.context, own.audit_index
+        voter = own.context
+        index = own.audit_index
         retention = RetentionController(voter, index)  # it must notice a jump of the clock between terms
         yield Feature(
             background_loops={"audit records": own.audit.run, "audit index": index.run},

@@ -59,7 +59,8 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
         if not rights.is_admin:
             raise rights.refusal(Verb.ADMIN)
         return
-    tenant, app = access.tenant_of(stored), app_of(stored)
+    tenant = access.tenant_of(stored)
+    app = app_of(stored)
     if not access.reaches(tenant):
         raise _another_tenants()
     if not rights.has(verb, tenant, app):
@@ -69,7 +70,8 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
 def _verb_for(store: Store, access: Access, change: Change) -> Verb:
     """Returns the verb that a change needs. Deleting backups, or data that would not expire anyway, needs MANAGE;
     exporting the audit log, ADMIN."""
-    before, after = change.before, change.after
+    before = change.before
+    after = change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
         app = store.table(objects.App).unique("name", (before.meta.tenant, before.app))
         return access.verb if app is not None and app.lifetime_ms else Verb.MANAGE

@@ -266,7 +266,8 @@ class Agent:
 
     async def run(self, host: TaskHost, followers: Sequence[Callable[[], None]] = ()) -> None:
         """Runs until cancelled. `host` manages the containers; `followers` are called whenever the view changes."""
-        self._host, self._followers = host, followers
+        self._host = host
+        self._followers = followers
         saved = await trio.to_thread.run_sync(self._saved.load)
         if not self.view.complete:
             self.view.restore(*saved)
@@ -376,7 +377,8 @@ class Agent:
         runner.observe(container)
         self._runners[task.meta.id] = runner
         if not (self.view.complete or runner.runs):  # at once, or a dependant would rely on the saved status
-            runner.status.ready, runner.status.pid = False, 0
+            runner.status.ready = False
+            runner.status.pid = 0
             self.view.note_status(task.meta.id, runner.status)
         self._nursery.start_soon(self._run_task, runner)
 

@@ -23,7 +23,8 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 2.0  # while there is a shortage or failure
 POLL_INTERVAL_S_MAX = 15.0  # a disk that takes longer does not work
 WRITTEN_EVERY_S = 30.0
-SOURCE, CLOCK_SOURCE = "host", "clock"
+SOURCE = "host"
+CLOCK_SOURCE = "clock"
 
 
 class ConditionAgent:
@@ -57,7 +58,8 @@ class ConditionAgent:
         """Polls once. A check that hangs is reported, and no other is started until it returns."""
         if not self._check_done.is_set():
             return
-        now_s, error = trio.current_time(), self._containerd_error()
+        now_s = trio.current_time()
+        error = self._containerd_error()
         if self._answered_s is None or self._clean or not error:  # after a long sleep, the failure may be recent
             self._answered_s = now_s
         write = now_s - self._written_s >= WRITTEN_EVERY_S

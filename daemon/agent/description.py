@@ -58,7 +58,8 @@ class DescriptionAgent:
 
     async def _poll(self) -> list[str]:
         """Reports the description and returns the missing features, which block new tasks but not running ones."""
-        runtime, error = self._runtime, self._runtime.error
+        runtime = self._runtime
+        error = self._runtime.error
         missing = await self._system.missing_features(runtime.version)
         if error:
             missing.append(f"a containerd that answers ({error})")
@@ -69,7 +70,8 @@ class DescriptionAgent:
 
     def _describe(self, missing: list[str]) -> objects.NodeDescription:
         lacks = self._system.containers_lack()
-        desired, self._known_listeners = self._network.desired, self._network.listeners
+        desired = self._network.desired
+        self._known_listeners = self._network.listeners
         seen = self._known_listeners or self._listeners.scan()  # a script may deploy before the network's first poll
         listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
         description = self._system.describe()

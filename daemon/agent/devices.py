@@ -53,7 +53,8 @@ class DeviceAgent:
 
     def _poll(self) -> tuple[list[objects.HostDevice], list[str]]:
         registry = self._folders.look()
-        problems, there = list(registry.problems), []
+        problems = list(registry.problems)
+        there = []
         for device in registry.devices.values():
             missing = missing_device_file(device)
             if missing is None:

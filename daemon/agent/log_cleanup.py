@@ -54,7 +54,8 @@ class LogAgent:
     async def _remove_forgotten(self) -> None:
         if not (self._view.complete and self._view.names_logs):
             return
-        now_s, unsent = trio.current_time(), {}
+        now_s = trio.current_time()
+        unsent = {}
         for task_id in await self._runtime.logged_ids():
             # Whatever else is in that folder is not ours. Looked up now: tasks may come while the folder is read.
             if is_id(task_id) and not self._view.keeps_log(task_id) and not self._in_use(task_id):

@@ -24,7 +24,9 @@ class Reports:
     """Holds the latest status of the host and its tasks, and tracks what has not been sent in this session."""
 
     def __init__(self, site_key: bytes = b"", machine_id: str = "", started_unix_ms: int = 0) -> None:
-        self._site_key, self._machine_id, self._started_unix_ms = site_key, machine_id, started_unix_ms
+        self._site_key = site_key
+        self._machine_id = machine_id
+        self._started_unix_ms = started_unix_ms
         self.network_revision = 0
         self.proxy_revision: int | None = None  # None: there is no proxy
         self._kernel_revision = 0
@@ -81,13 +83,15 @@ class Reports:
     def images(self, digests: list[str], *, again: bool = False) -> None:
         """Notes which images are held."""
         if again or digests != self._images:
-            self._images, self._images_unsent = digests, True
+            self._images = digests
+            self._images_unsent = True
             self._has_unsent.set()
 
     def storage(self, storage: HostStorage) -> None:
         """Notes the pools and CSI drivers of the host; they go with its description."""
         if storage != self._storage:
-            self._storage, self._description_unsent = storage, True
+            self._storage = storage
+            self._description_unsent = True
             self._has_unsent.set()
 
     def volume(self, report: VolumeReport) -> None:
@@ -104,7 +108,8 @@ class Reports:
 
     def finds(self, finds: list[VolumeFind]) -> None:
         """Notes what this host has of each volume that the cluster is looking for."""
-        before, self._finds = self._finds, {each.volume_id: each for each in finds}
+        before = self._finds
+        self._finds = {each.volume_id: each for each in finds}
         changed = {each.volume_id for each in finds if each != before.get(each.volume_id)}
         self._finds_unsent = self._finds_unsent & self._finds.keys() | changed
         if changed:
@@ -113,7 +118,8 @@ class Reports:
     def volumes_discarded(self, ids: list[str]) -> None:
         """Notes the volumes whose data was deleted here at the cluster's request."""
         if ids != self._volumes_discarded:
-            self._volumes_discarded, self._volumes_unsent = ids, True
+            self._volumes_discarded = ids
+            self._volumes_unsent = True
             self._has_unsent.set()
 
     def trash(self, report: TrashReport) -> None:
@@ -124,13 +130,15 @@ class Reports:
             self._has_unsent.set()
 
     def disk_age(self, age: DiskAge) -> None:
-        self._disk_age, self._disk_age_unsent = deepcopy(age), True
+        self._disk_age = deepcopy(age)
+        self._disk_age_unsent = True
         self._has_unsent.set()
 
     def volumes_unchanged(self, ids: list[str]) -> None:
         """Notes the volumes that still hold only their initial data."""
         if ids != self._volumes_unchanged:
-            self._volumes_unchanged, self._unchanged_unsent = ids, True
+            self._volumes_unchanged = ids
+            self._unchanged_unsent = True
             self._has_unsent.set()
 
     def description(self, description: objects.NodeDescription) -> None:
@@ -138,7 +146,8 @@ class Reports:
         if self._metrics_port is not None:
             description.metrics_port.CopyFrom(self._metrics_port)
         if description != self._description:
-            self._description, self._description_unsent = description, True
+            self._description = description
+            self._description_unsent = True
             self._has_unsent.set()
 
     def metrics_port(self, port: MetricsPort) -> None:
@@ -157,7 +166,8 @@ class Reports:
     def devices(self, devices: list[objects.HostDevice]) -> None:
         """Notes the CDI devices of the host; they go with its description."""
         if devices != self._devices:
-            self._devices, self._description_unsent = devices, True
+            self._devices = devices
+            self._description_unsent = True
             self._has_unsent.set()
 
     def conditions(self, source: str, conditions: list[objects.NodeCondition]) -> None:
@@ -169,7 +179,8 @@ class Reports:
     def symptoms(self, symptoms: Symptoms) -> None:
         """Notes the problems that only this host can see."""
         if symptoms != self._symptoms:
-            self._symptoms, self._symptoms_unsent = symptoms, True
+            self._symptoms = symptoms
+            self._symptoms_unsent = True
             self._has_unsent.set()
 
     def faults(self, planner: str, errors: Mapping[str, str]) -> None:
@@ -181,7 +192,8 @@ class Reports:
     def written(self, written: WrittenBytes) -> None:
         """Notes what tenants keep here outside sized volumes."""
         if written != self._written:
-            self._written, self._written_unsent = written, True
+            self._written = written
+            self._written_unsent = True
             self._has_unsent.set()
 
     def loads(self, loads: list[TaskLoad]) -> None:
@@ -196,10 +208,12 @@ class Reports:
     def encryption(self, report: EncryptionReport, lacking: str) -> None:
         """Notes this host's WireGuard keys. A `lacking` message names a missing feature, which blocks new tasks."""
         if report != self._encryption:
-            self._encryption, self._encryption_unsent = report, True
+            self._encryption = report
+            self._encryption_unsent = True
             self._has_unsent.set()
         if lacking != self._lacking:
-            self._lacking, self._description_unsent = lacking, True
+            self._lacking = lacking
+            self._description_unsent = True
             self._has_unsent.set()
 
     def network(self, revision: int) -> None:
@@ -217,7 +231,8 @@ class Reports:
     def confirm(self, revision: int) -> None:
         """Notes that the leader waits for this revision. Later ones are not reported unless it asks."""
         self._asked_revision = revision
-        stands, confirmed = self.network_revision, self._confirmed_revision
+        stands = self.network_revision
+        confirmed = self._confirmed_revision
         if stands < confirmed or confirmed < min(stands, revision):
             self._confirmed_revision = stands
             self._has_unsent.set()

@@ -62,12 +62,14 @@ class SecretAgent:
             return (), {}
         contents = await (self._kept_contents(task) if is_kept(task.spec) else self._contents(task))
         self._sweep()
-        mounts, variables = [], {}
+        mounts = []
+        variables = {}
         for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
             if mount.variable:
                 variables[mount.variable] = _as_variable(mount, content)
                 continue
-            name, mode = f"file-{number}", mount.mode or MODE_DEFAULT
+            name = f"file-{number}"
+            mode = mount.mode or MODE_DEFAULT
             if mount.kind == objects.FILE_KIND_SECRET:
                 path = self._memory.write(task.meta.id, name, content, mount.uid, mount.gid, mode)
             else:

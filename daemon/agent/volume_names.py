@@ -9,7 +9,8 @@ from proto import objects_pb2 as objects
 
 def volume_ids(task: objects.Task, view: HostView) -> dict[str, str]:
     """Returns the ids of a task's named volumes, by the names that the task uses."""
-    names, app = named_volumes(task.spec), (task.meta.tenant, task.app)
+    names = named_volumes(task.spec)
+    app = (task.meta.tenant, task.app)
     own = (each for each in (view.volumes if names else ()) if each.meta.name in names)
     return {each.meta.name: each.meta.id for each in own if (each.meta.tenant, each.app) == app} | {
         **task.spec.external_volumes

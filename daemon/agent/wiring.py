@@ -33,7 +33,10 @@ from daemon.server.assembly.parts import Parts
 
 
 def description(parts: Parts) -> Iterator[Feature]:
-    config, system, runtime, reports = parts.config, parts.machine.system, parts.runtime, parts.reports
+    config = parts.config
+    system = parts.machine.system
+    runtime = parts.runtime
+    reports = parts.reports
     devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
 
     async def find_devices(task_status: trio.TaskStatus[None]) -> None:
@@ -51,7 +54,8 @@ def description(parts: Parts) -> Iterator[Feature]:
 
 
 def tasks(parts: Parts) -> Iterator[Feature]:
-    runtime, view = parts.runtime, parts.view
+    runtime = parts.runtime
+    view = parts.view
     debugging = DebugContainers(runtime, parts.images, view, parts.task_folders)
     yield Feature(
         background_loops={"debug containers": debugging.run},
@@ -65,7 +69,9 @@ def tasks(parts: Parts) -> Iterator[Feature]:
 
 
 def cut_off(parts: Parts) -> Iterator[Feature]:
-    agent, node_id, sockets = parts.agent, parts.identity.node_id, parts.machine.sockets
+    agent = parts.agent
+    node_id = parts.identity.node_id
+    sockets = parts.machine.sockets
     neighbours = EndpointMonitor(
         parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
     )
@@ -75,7 +81,9 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
 
 
 def volumes(parts: Parts) -> Iterator[Feature]:
-    host_volumes, data_guard, local = parts.host_volumes, parts.data_guard, parts.volumes
+    host_volumes = parts.host_volumes
+    data_guard = parts.data_guard
+    local = parts.volumes
     trash = HostTrash(host_volumes.host, parts.anonymous_volumes, parts.config.garbage.high_percent)
     yield Feature(
         vital_loops=[host_volumes.run],
@@ -100,11 +108,10 @@ def garbage(parts: Parts) -> Iterator[Feature]:
 
 
 def disk_guard(parts: Parts) -> Iterator[Feature]:
-    machine, view = parts.machine, parts.view
-    places, meter = (
-        WriteLocations(parts.config, view, parts.runtime, parts.volumes),
-        machine.disk_meter(parts.runtime.cgroups),
-    )
+    machine = parts.machine
+    view = parts.view
+    places = WriteLocations(parts.config, view, parts.runtime, parts.volumes)
+    meter = machine.disk_meter(parts.runtime.cgroups)
     guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
     view.status_watchers.append(guard.status_changes)
     yield Feature(background_loops={"disk guard": guard.run}, followers=[guard.changed])

@@ -49,14 +49,16 @@ class CanaryHistory:
                 self.boundary.run(service_id, _roll_back, draft, service, look.message)
             elif look.state != service.rollout.check_state or not service.rollout.check_message:
                 after = draft.edit(service)
-                after.rollout.check_state, after.rollout.check_message = look.state, look.message
+                after.rollout.check_state = look.state
+                after.rollout.check_message = look.message
 
 
 def _roll_back(draft: Draft, service: objects.Service, message: str) -> None:
     """Asks for the rollback, which daemon/workloads/releases/reverts.py makes, unless that was refused already."""
     if not (service.rollout.revert_refused and service.rollout.state == objects.Rollout.STATE_FAILED):
         rollout = draft.edit(service).rollout
-        rollout.reverting, rollout.message = True, message
+        rollout.reverting = True
+        rollout.message = message
 
 
 class CanaryController:

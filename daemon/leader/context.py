@@ -82,7 +82,8 @@ class VoterContext:
         if self.leadership.current is not None:
             await self.current_store()
             return True
-        leader, own = self.leader(), self.identity.node_id
+        leader = self.leader()
+        own = self.identity.node_id
         if leader is None or leader.node_id == own or not self.has_vote:
             return False
         stub = self.peers.host(leader.node_id, leader.address, leader.api_port)

@@ -61,7 +61,8 @@ def plan_copy_seen(draft: Draft, node_id: str, origin: Origin, kept: Origin) -> 
             machine_id = origin.machine_id if origin.is_other_machine(kept) else ""
             after.copies.add(address=origin.address, machine_id=machine_id, seen_unix_ms=draft.now_unix_ms)
     elif draft.now_unix_ms - copy.seen_unix_ms >= NOTED_EVERY_MS:
-        copy.address, copy.seen_unix_ms = origin.address, draft.now_unix_ms
+        copy.address = origin.address
+        copy.seen_unix_ms = draft.now_unix_ms
 
 
 def has_running_copy(node: objects.Node) -> bool:

@@ -27,13 +27,15 @@ def accounting_loop(voter: VoterContext) -> Loop:
 
 def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> None:
     """Stores `reported`, each tenant's bytes by node id. Hosts that are not in it keep their stored figures."""
-    nodes, held = draft.store.table(objects.Node), TenantObjects(draft.store, "")
+    nodes = draft.store.table(objects.Node)
+    held = TenantObjects(draft.store, "")
     by_tenant: dict[str, dict[str, int]] = {}
     for node_id, amounts in reported.items():
         for name, amount in amounts.items():
             by_tenant.setdefault(name, {})[node_id] = amount
     for tenant in draft.store.table(objects.Tenant).where(_is_isolated):
-        name, stored = tenant.meta.name, tenant.disk_use.written_bytes
+        name = tenant.meta.name
+        stored = tenant.disk_use.written_bytes
         figures = {each: stored[each] for each in stored if each not in reported} | by_tenant.get(name, {})
         use = TenantDiskUse(
             written_bytes={node_id: amount for node_id, amount in figures.items() if node_id in nodes and amount > 0},

@@ -212,7 +212,8 @@ class Leadership:
         able = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
         recovered = len(self._member.status().voters) == 1 < wanted_count(able)
         first = former is None and not self._has_led and not recovered
-        self._has_led, self._former = True, None
+        self._has_led = True
+        self._former = None
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, clock.unix_ms, lambda: process_clock.behind)
         leases = VolumeLeases(writer, process_clock.now, sessions.last_heard_s)
@@ -260,20 +261,18 @@ class Leadership:
 
     def _loops(self, leading: Term) -> list[Loop]:
         """Builds the leader's own loops."""
-        writer, sessions, liveness, process_time_s = (
-            leading.writer,
-            leading.sessions,
-            leading.liveness,
-            leading.process_clock.now,
-        )
-        commit, loads = writer.commit, sessions.loads
+        writer = leading.writer
+        sessions = leading.sessions
+        liveness = leading.liveness
+        process_time_s = leading.process_clock.now
+        commit = writer.commit
+        loads = sessions.loads
         rebalancer = Rebalancer(writer, clock.unix_ms)
-        orchestrator, weighing = leading.orchestrator, RoundFaultBoundary("load balancing")
+        orchestrator = leading.orchestrator
+        weighing = RoundFaultBoundary("load balancing")
         problems = VolumeProblems(writer, process_time_s, RoundFaultBoundary("volume problems"))
-        autoscaler, canaries = (
-            Autoscaler(writer, loads, process_time_s),
-            CanaryController(writer, loads, process_time_s),
-        )
+        autoscaler = Autoscaler(writer, loads, process_time_s)
+        canaries = CanaryController(writer, loads, process_time_s)
 
         async def drain_for_shutdowns() -> None:
             await commit(plan_shutdowns)

@@ -2,4 +2,5 @@
 
 from __future__ import annotations
 
-ORCHESTRATOR, DISTRIBUTION = "orchestrator", "distribution"
+ORCHESTRATOR = "orchestrator"
+DISTRIBUTION = "distribution"

@@ -34,10 +34,8 @@ class Rebalancer:
     """Runs rebalancing and eviction for one term."""
 
     def __init__(self, writer: Writer, now_unix_ms: Callable[[], int]) -> None:
-        self.boundary, self.eviction_boundary = (
-            RoundFaultBoundary("rebalancing"),
-            RoundFaultBoundary("hosts in trouble"),
-        )
+        self.boundary = RoundFaultBoundary("rebalancing")
+        self.eviction_boundary = RoundFaultBoundary("hosts in trouble")
         self._writer = writer
         self._now_unix_ms = now_unix_ms
         self._round: Round | None = None

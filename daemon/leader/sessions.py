@@ -41,7 +41,8 @@ from spec.alerts import SYMPTOMS_MAX
 
 logger = logging.getLogger(__name__)
 
-BATCH_WAIT_S_MIN, BATCH_WAIT_S_MAX = 0.004, 0.25
+BATCH_WAIT_S_MIN = 0.004
+BATCH_WAIT_S_MAX = 0.25
 COPY_POLL_S = 0.05
 ORIGINAL_HEARTBEATS_MAX = 2.5
 UNDECIDED_HEARTBEATS = 5  # longer than a host pauses between attempts
@@ -286,7 +287,8 @@ class Sessions:
 
     async def _refuse_copy(self, node_id: str, origin: copies.Origin) -> None:
         """Raises Refused if the caller is another machine than the one that the node is (copies.py)."""
-        node, kept = self._store.get(objects.Node, node_id), copies.Origin()
+        node = self._store.get(objects.Node, node_id)
+        kept = copies.Origin()
         if node is None:
             return
         if copies.known_copy(node, origin) is None:
@@ -301,7 +303,8 @@ class Sessions:
     async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
         """Returns where the node's session comes from, if that is another machine and goes on. One message could be a
         late one of a daemon that has ended, so this waits for two."""
-        heartbeat_s, asked_s = self.heartbeats_s.get(node_id) or self._heartbeat_s, self._clock()
+        heartbeat_s = self.heartbeats_s.get(node_id) or self._heartbeat_s
+        asked_s = self._clock()
         first_s = None
         while (node := self._store.get(objects.Node, node_id)) is not None:
             self._require_leadership()

@@ -47,7 +47,8 @@ class VolumeLeases:
     def renew(self, node_id: str, request: RenewClaimsRequest) -> RenewClaimsReply:
         """Renews the claims that are still the host's. The reply may be sent only if a read barrier came between the
         request and this call."""
-        store, reply = self._writer.store, RenewClaimsReply()
+        store = self._writer.store
+        reply = RenewClaimsReply()
         if (node := store.get(Node, node_id)) is None:
             return reply
         for key in request.claims.items():
@@ -65,7 +66,8 @@ class VolumeLeases:
 
     async def work(self) -> float | None:
         """Returns the seconds until a lease may run out."""
-        store, now_s = self._writer.store, self._clock()
+        store = self._writer.store
+        now_s = self._clock()
         leased = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
         self._renewed = {key: self._renewed.get(key) or (now_s, _longest_ms(store, leased[key])) for key in leased}
         left_s = {key: at_s + self._expiry_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}

@@ -41,7 +41,8 @@ class VolumeProblems:
         """Updates the volumes on which a problem began, changed or ended."""
         from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, VolumeContext, problems_of
 
-        around, now_s = VolumeContext(draft.store, draft.now_unix_ms, self._takeovers), self._clock()
+        around = VolumeContext(draft.store, draft.now_unix_ms, self._takeovers)
+        now_s = self._clock()
         if now_s - self._examined_s >= EXAMINE_INTERVAL_S:
             self._examined_s = now_s
             around.examine_takeovers(self.boundary)
@@ -49,7 +50,8 @@ class VolumeProblems:
         for volume in around.suspects():
             if (problems := self.boundary.run(volume.meta.id, problems_of, volume, around)) is None:
                 continue
-            stored, lasting = {each.kind for each in volume.problems}, []
+            stored = {each.kind for each in volume.problems}
+            lasting = []
             for problem in problems:
                 key = volume.meta.id, problem.kind
                 seen_since_s[key] = self._seen_since_s.get(key, now_s)

@@ -69,7 +69,9 @@ class _Change(Generic[R]):
     """Holds one attempt to plan and commit a caller's change."""
 
     def __init__(self, plan: Plan[R], actor: str | Author, request_id: str) -> None:
-        self.plan, self.actor, self.request_id = plan, actor, request_id
+        self.plan = plan
+        self.actor = actor
+        self.request_id = request_id
         self.planned = trio.Event()
         self.value: R | None = None
         self.refusal: Exception | None = None  # what `plan` raised
@@ -157,7 +159,8 @@ class Writer:
         """Plans and proposes the queued changes, unless others are in flight."""
         if self._in_flight or not self._waiting:
             return
-        until_s, size = clock.monotonic_s() + BATCH_PLANNING_S, 0
+        until_s = clock.monotonic_s() + BATCH_PLANNING_S
+        size = 0
         chain: list[_Change[Any]] = []
         with self.store.rehearsal() as rehearse:
             while self._waiting and len(self._in_flight) < BATCH_CHANGES_MAX:
@@ -188,12 +191,14 @@ class Writer:
     def _planned(self, change: _Change[Any]) -> Transaction | None:
         change.refusal = None
         try:
-            actor, draft = change.actor, Draft(self.store, self._now_unix_ms(), self._new_id)
+            actor = change.actor
+            draft = Draft(self.store, self._now_unix_ms(), self._new_id)
             if isinstance(actor, str):
                 change.value = change.plan(draft)
                 builder = draft.builder()
             else:
-                (builder, change.value), actor = actor.run_plan(change.plan, draft), actor.actor
+                (builder, change.value) = actor.run_plan(change.plan, draft)
+                actor = actor.actor
             if not len(builder):
                 return None
             self._check(self.store, builder)
@@ -250,7 +255,8 @@ class Writer:
                 # A retry of a batched change gets the first attempt's result, or a conflict.
                 return await self._member.propose(transaction, PROPOSE_TIMEOUT_S)
             except Ambiguous:
-                open_outcome, proposal = True, None  # the request id makes the repeat harmless
+                open_outcome = True
+                proposal = None  # the request id makes the repeat harmless
             except (NotLeader, Unavailable) as error:
                 if open_outcome:  # an earlier attempt may still have been committed
                     raise Refused(UNKNOWN, Kind.UNAVAILABLE) from error

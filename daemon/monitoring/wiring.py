@@ -82,7 +82,8 @@ def receivers(parts: Parts) -> Iterator[Feature]:
 
 
 def alerts(parts: Parts) -> Iterator[Feature]:
-    logs, ports = LogWatch(parts.view, parts.runtime), PortWatch(parts.view, parts.subject.network)
+    logs = LogWatch(parts.view, parts.runtime)
+    ports = PortWatch(parts.view, parts.subject.network)
     agent = AlertAgent(parts.subject, parts.reports, logs, ports, lambda: parts.proxy.traffic.failing)
     parts.usage.subscribe(agent.on_sample)
     yield Feature(
@@ -90,7 +91,9 @@ def alerts(parts: Parts) -> Iterator[Feature]:
         followers=[logs.changed],
     )
     if (own := parts.voter_parts) is not None:
-        voter, updates, trackers = own.context, own.image_updates, own.health
+        voter = own.context
+        updates = own.image_updates
+        trackers = own.health
         yield Feature(
             leader_loops=lambda leading: [AlertController(voter, leading, trackers.of(leading)).loop()],
             control_handlers=[ControlAlerts(), ControlProblems(trackers)],
@@ -100,7 +103,8 @@ def alerts(parts: Parts) -> Iterator[Feature]:
 
 
 def metrics(parts: Parts) -> Iterator[Feature]:
-    usage, routes = UsageMetrics(parts.usage, parts.view), RouteMetrics(parts.proxy.traffic)
+    usage = UsageMetrics(parts.usage, parts.view)
+    routes = RouteMetrics(parts.proxy.traffic)
     parts.metrics.before_reading(usage.refresh)
     parts.metrics.before_reading(routes.refresh)
     yield Feature(
@@ -134,7 +138,9 @@ def summaries(parts: Parts) -> Iterator[Feature]:
     own = parts.voter_parts
     yield Feature(host_handlers=[EventsApi(own.event_archive if own is not None else None)])
     if own is not None:
-        voter, archive, audit = own.context, own.event_archive, own.audit_index
+        voter = own.context
+        archive = own.event_archive
+        audit = own.audit_index
         lists = ControlSummaries(Tallies(voter.store), own.health.current, archive, audit)
         yield Feature(
             background_loops={

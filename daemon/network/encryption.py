@@ -56,12 +56,14 @@ def has_closed_port(node: objects.Node) -> bool:
 
 def plan_step(draft: Draft, probed: int | None, closed_ids: Set[str], acknowledged_revision: int) -> None:
     """Records where the port of the epoch `probed` is closed, and takes the next step if it is nowhere."""
-    cluster, nodes = cluster_of(draft.store), draft.store.table(objects.Node)
+    cluster = cluster_of(draft.store)
+    nodes = draft.store.table(objects.Node)
     if epoch_to_accept(cluster, draft.now_unix_ms) != probed:
         return
     port = 0 if probed is None else port_of(cluster, probed)
     for node_id in sorted(closed_ids | {node.meta.id for node in nodes.where(has_closed_port)}):
-        node, wanted = draft.store.get(objects.Node, node_id), port if node_id in closed_ids else 0
+        node = draft.store.get(objects.Node, node_id)
+        wanted = port if node_id in closed_ids else 0
         if node is not None and node.network.closed_port != wanted:
             draft.edit(node).network.closed_port = wanted
     if not closed_ids:
@@ -78,7 +80,8 @@ class EncryptionController:
         return Loop("encryption", POLL_INTERVAL_S, self._work, wakes=changes_to("clusters"))
 
     async def _work(self) -> float | None:
-        writer, sessions = self._term.writer, self._term.sessions
+        writer = self._term.writer
+        sessions = self._term.sessions
         epoch = epoch_to_accept(cluster_of(writer.store), clock.unix_ms())
         closed_ids = set() if epoch is None else await self._probe(epoch)
         await writer.commit(lambda draft: plan_step(draft, epoch, closed_ids, sessions.cluster_network_revision()))
@@ -89,8 +92,10 @@ class EncryptionController:
         they reach at neither has nothing to lose by the change. One that cannot be probed keeps its last result."""
         if self._passed is not None and self._passed[0] == epoch and trio.current_time() < self._passed[1]:
             return set()
-        cluster, sites = cluster_of(self._term.writer.store), sites_of(self._term.writer.store)
-        coming, in_use = port_of(cluster, epoch), port_of(cluster, cluster.encryption.sending)
+        cluster = cluster_of(self._term.writer.store)
+        sites = sites_of(self._term.writer.store)
+        coming = port_of(cluster, epoch)
+        in_use = port_of(cluster, cluster.encryption.sending)
         closed_ids = {node.meta.id for site in sites for node in site if node.network.closed_port == coming}
 
         async def probe(path: Dial) -> None:

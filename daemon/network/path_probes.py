@@ -65,7 +65,8 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
     found = []
 
     async def probe(group: list[Dial]) -> None:
-        target, sources = group[0].target, [dial.source for dial in group]
+        target = group[0].target
+        sources = [dial.source for dial in group]
         port = target.public_port or SITE_PORT
         if names := (await probe_port(peers, target, sources, target.public_address, port, SITE_PORT)).lost:
             found.append(
@@ -102,7 +103,8 @@ async def probe_port(
                 arrived, waited_s = probes.keys() & set((await call(waiting)).probes), trio.current_time()
                 missing = probes.keys() - arrived
         except grpc.aio.AioRpcError:
-            arrived, missing = set(), set()
+            arrived = set()
+            missing = set()
         if not missing:
             nursery.cancel_scope.cancel()
     overlapping = (each for each in missing & sent_s.keys() if abs(sent_s[each] - waited_s) < PROBING_S / 2)

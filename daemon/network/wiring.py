@@ -69,7 +69,8 @@ def routes(parts: Parts) -> Iterator[Feature]:
 
 
 def paths(parts: Parts) -> Iterator[Feature]:
-    voter, session = parts.voter, parts.link.connection
+    voter = parts.voter
+    session = parts.link.connection
 
     async def rerouted(node_ids: Collection[str]) -> None:
         if voter is not None and any(node.meta.id in node_ids for node in parts.peer_addresses.voters()):

@@ -33,7 +33,8 @@ async def follow_own_address(
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
     """Calls `moved` with each new address until cancelled. `wait_for_event` returns when it may have changed."""
-    known, period_s = address(), POLL_INTERVAL_S
+    known = address()
+    period_s = POLL_INTERVAL_S
     while True:
         with trio.move_on_at(ticker.next_tick(period_s)) as timeout:
             await wait_for_event()

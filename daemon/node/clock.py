@@ -40,7 +40,8 @@ class ProcessClock:
 
     def now(self) -> float:
         """Returns the time. Each reading also counts as proof that this process is running."""
-        before_s, self._read_s = self._read_s, self._read()
+        before_s = self._read_s
+        self._read_s = self._read()
         gap_s = self._read_s - before_s
         if not self.behind or not self.pause_left_s:
             self._passed_s += gap_s if gap_s <= GAP_TICKS_MAX * self._tick_s else SLEPT_TICKS * self._tick_s
@@ -52,7 +53,8 @@ class ProcessClock:
         self.now()
         self._contrary_ticks = self._contrary_ticks + 1 if (has_backlog or late_s >= LATE_S_MIN) != self.behind else 0
         if self._contrary_ticks >= (PUNCTUAL_TICKS_MIN if self.behind else LATE_TICKS_MIN):
-            self.behind, self._contrary_ticks = not self.behind, 0
+            self.behind = not self.behind
+            self._contrary_ticks = 0
             logger.warning("this leader is behind with its work" if self.behind else "this leader has caught up")
 
     async def run(self, has_backlog: Callable[[], bool] = bool) -> None:

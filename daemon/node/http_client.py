@@ -151,14 +151,16 @@ async def _opened(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Re
 async def _read(request: Request, response: httpx.Response, host: str) -> Response:
     import httpx
 
-    body, complete = bytearray(), False
+    body = bytearray()
+    complete = False
     with trio.move_on_after(request.response_s_max) as reading, contextlib.suppress(OSError, httpx.HTTPError):
         async for piece in response.aiter_raw():
             body += piece
             if len(body) > request.response_bytes_max:
                 reading.cancel()  # unlike `break`, this ends all of httpx's nested generators
         complete = len(body) <= request.response_bytes_max
-    status, problem = response.status_code, ""
+    status = response.status_code
+    problem = ""
     if response.is_redirect:
         problem = f"{host} redirects (status {status}), which is not followed; use the URL that it names"
     elif not response.is_success:

@@ -33,7 +33,8 @@ from raft.settings import Peer
 
 logger = logging.getLogger(__name__)
 
-WAIT_S_MIN, WAIT_S_MAX = 1.0, 16.0  # between rounds
+WAIT_S_MIN = 1.0  # between rounds
+WAIT_S_MAX = 16.0
 ANSWER_S_MAX = 2.0
 TRY_S_MAX = 600.0  # for how long an address that was heard of is tried
 ADDRESSES_MAX = 64  # that were heard of, or wait for an answer
@@ -55,12 +56,19 @@ class AddressSearch:
         voter_found: Callable[[Leader], None],
         connected: Callable[[], bool],
     ) -> None:
-        self._node_id, self._view, self._peers, self._voter = identity.node_id, view, peers, voter
-        self._own, self._voters, self._voter_found, self._connected = own, voters, voter_found, connected
+        self._node_id = identity.node_id
+        self._view = view
+        self._peers = peers
+        self._voter = voter
+        self._own = own
+        self._voters = voters
+        self._voter_found = voter_found
+        self._connected = connected
         self._had = {identity.membership.address}  # addresses of this host
         self._heard_s: dict[Address, float] = {}
         self._owed: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
-        self._wake, self._asked = trio.Event(), trio.Event()  # there is a new address to try; an answer is owed
+        self._wake = trio.Event()  # there is a new address to try
+        self._asked = trio.Event()  # an answer is owed
         self._note_own()
 
     def moved(self, address: str) -> None:
@@ -99,7 +107,8 @@ class AddressSearch:
         return await self._tell(addresses)
 
     async def announce(self, request: AnnounceRequest, caller: Caller) -> AnnounceReply:
-        node_id, address = require_node(caller), (request.own.address, request.own.api_port)
+        node_id = require_node(caller)
+        address = (request.own.address, request.own.api_port)
         _check(address)
         if node_id != self._node_id and self._is_direct(node_id, address[0]):
             self._found(node_id, address)
@@ -130,10 +139,13 @@ class AddressSearch:
             return []
         nodes: Iterable[objects.Node]
         if self._voter is not None and self._voter.leadership.current is not None:
-            voters, nodes = [], self._voter.store.table(objects.Node).where(is_not_ready)
+            voters = []
+            nodes = self._voter.store.table(objects.Node).where(is_not_ready)
             missing = bool(nodes)
         else:
-            voters, nodes, missing = list(self._voters()), self._view.nodes, not self._connected()
+            voters = list(self._voters())
+            nodes = self._view.nodes
+            missing = not self._connected()
         if not missing:
             self._heard_s.clear()
             if self._voter is None:  # a voter may yet lead, and find hosts missing
@@ -159,7 +171,8 @@ class AddressSearch:
         """Announces this host's address, and returns the addresses that answered."""
         if not addresses:
             return []
-        own, answered = self._own(), []
+        own = self._own()
+        answered = []
         request = AnnounceRequest(own=ApiAddress(address=own[0], api_port=own[1]), is_answer=is_answer)
 
         async def tell(address: Address) -> None:

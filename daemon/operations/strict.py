@@ -39,14 +39,16 @@ FROM_THEN_ON = (
 
 def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
     """Makes the cluster strict. Running services keep what they use, by permissions that name them. Raises Refused."""
-    store, cluster = draft.store, cluster_of(draft.store)
+    store = draft.store
+    cluster = cluster_of(draft.store)
     reply = MakeStrictReply(was_strict=cluster.strict, still_open=_still_open(store))
     if cluster.strict:
         return reply
     tenants = (each for each in store.table(objects.Tenant) if not each.isolated)
     kept = [permission for tenant in tenants for permission in permissions_to_keep(store, tenant)]
     for each in kept:
-        each.actor, each.since_unix_ms = actor, draft.now_unix_ms
+        each.actor = actor
+        each.since_unix_ms = draft.now_unix_ms
         what = f"{KIND_NAMES[each.kind]} {each.value}".rstrip()
         reply.keeps.append(f"{in_tenant(f'{each.app}/{each.service}', each.tenant)} is allowed {what}, which it uses")
     reply.keeps[:] = dict.fromkeys(reply.keeps)

@@ -49,7 +49,8 @@ from raft.cluster_level import feature_level_of
 
 
 def membership(parts: Parts) -> Iterator[Feature]:
-    voter, link = parts.voter, parts.link
+    voter = parts.voter
+    link = parts.link
 
     async def moved(address: str) -> None:
         if voter is not None:
@@ -128,14 +129,18 @@ def joining(parts: Parts) -> Iterator[Feature]:
 
 
 def rotation(parts: Parts) -> Iterator[Feature]:
-    identity, peers, voter, session = parts.identity, parts.peers, parts.voter, parts.link.connection
+    identity = parts.identity
+    peers = parts.peers
+    voter = parts.voter
+    session = parts.link.connection
 
     def reconnect() -> None:
         if voter is not None:
             voter.member.moved(parts.places.own_address())
 
     follower = RotationAgent(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
-    sockets, port = parts.machine.sockets, parts.config.join.port
+    sockets = parts.machine.sockets
+    port = parts.config.join.port
     catching_up = CatchUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
     yield Feature(
         background_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
@@ -193,7 +198,8 @@ def backups(parts: Parts) -> Iterator[Feature]:
 
 
 def data_backups(parts: Parts) -> Iterator[Feature]:
-    repository, agent = parts.machine.repository, parts.agent
+    repository = parts.machine.repository
+    agent = parts.agent
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
     meter = parts.machine.disk_meter(parts.runtime.cgroups)
     maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks, meter)

@@ -108,7 +108,8 @@ class ClusterHost:
         return True
 
     async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
-        config, identity = self._config, self._identity
+        config = self._config
+        identity = self._identity
         known = [
             Peer(node.node_id, node.address, node.raft_port)
             for node in identity.membership.nodes

@@ -172,7 +172,8 @@ class Fairwayd:
     def _start_under_way(self) -> Iterator[None]:
         """Sets the phase to "starting", in which the host is neither a running member nor a new host."""
         self._starting = started = trio.Event()
-        before, self.phase = self.phase, "starting"
+        before = self.phase
+        self.phase = "starting"
         try:
             yield
         finally:
@@ -220,7 +221,8 @@ class Fairwayd:
                     nursery.cancel_scope.cancel()
 
             running: RunningHost = await nursery.start(run)
-            parts, self._control = running.parts, running.control_methods
+            parts = running.parts
+            self._control = running.control_methods
             self._removal = parts.agent.removed_from_cluster
             await nursery.start(self.life.report, parts.reports)
             handlers = [
@@ -235,7 +237,9 @@ class Fairwayd:
                 handlers,
                 [CONTROL.full_name, HOST.full_name],
             ):
-                self.parts, self.phase, self._belongs = parts, "member", True
+                self.parts = parts
+                self.phase = "member"
+                self._belongs = True
                 nursery.start_soon(parts.link.connection.run)
                 task_status.started(parts)
                 try:
@@ -292,7 +296,8 @@ class Fairwayd:
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
         parts = self._require_parts()
-        runs, voter = method.rule.served_by, parts.voter
+        runs = method.rule.served_by
+        voter = parts.voter
         # Without a vote, the store may be too old to know tenants and an account's rights. It then serves only an
         # operator's diagnosis of the cluster, or an operator who has no leader to ask.
         is_diagnosis = method.rule.scope is Scope.CLUSTER or not parts.link.connection.connected

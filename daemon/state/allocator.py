@@ -51,7 +51,8 @@ RESERVED_ADDRESSES = 3  # of a host's block: network, tunnel (first host address
 
 def block_count(settings: objects.NetworkSettings) -> int:
     """Returns how many hosts the pool has blocks for, excluding its first block and those in the VIP pool."""
-    pool, vips = ipaddress.IPv4Network(settings.host_pool), ipaddress.IPv4Network(settings.vip_pool)
+    pool = ipaddress.IPv4Network(settings.host_pool)
+    vips = ipaddress.IPv4Network(settings.vip_pool)
     count = 1 << (settings.host_prefix_bits - pool.prefixlen)
     if not vips.subnet_of(pool):
         return count - 1
@@ -81,7 +82,8 @@ class LeasePool:
             raise Refused(f"blocks of /{bits} cannot be cut from the host pool {pool}; check the cluster's settings")
         count = 1 << (bits - pool.prefixlen)
         size = 1 << (pool.max_prefixlen - bits)
-        base, vips = int(pool.network_address), ipaddress.IPv4Network(settings.vip_pool)
+        base = int(pool.network_address)
+        vips = ipaddress.IPv4Network(settings.vip_pool)
         for index in self._after_last(objects.Lease.KIND_HOST_BLOCK, node_id, base, size, count):
             block = f"{ipaddress.ip_address(base + index * size)}/{bits}"
             if vips.overlaps(ipaddress.IPv4Network(block)):  # a pool that has grown may enclose them

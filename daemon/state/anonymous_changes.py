@@ -38,7 +38,8 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
 def anonymous_losses(draft: Draft) -> Iterator[Loss]:
     """Yields the data in anonymous volumes that services lose. A renewal is no loss, since somebody asked for it."""
     for after in sorted(filter(None, draft.changed(Service).values()), key=lambda each: each.meta.name):
-        name, before = after.meta.name, draft.store.get(Service, after.meta.id)
+        name = after.meta.name
+        before = draft.store.get(Service, after.meta.id)
         if before is None or before.removing:
             continue
         if is_leaving(after):

@@ -69,7 +69,8 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
         return []
 
     def is_available(volume: Volume) -> bool:
-        owner, holder = volume.anonymous, holder_of(draft, volume)
+        owner = volume.anonymous
+        holder = holder_of(draft, volume)
         if holder is not None and alive(holder):
             return False
         if is_renewed(draft, task) and owner.generation not in (0, task.generation):
@@ -136,7 +137,8 @@ def trash_with_service(draft: Draft, service: Service) -> bool:
 
 def overwrite_refusal(volume: Volume) -> str:
     """Returns why a dump is not loaded by a service that keeps its data in this volume."""
-    owner, name = volume.anonymous, full_name(volume)
+    owner = volume.anonymous
+    name = full_name(volume)
     return (
         f"service {owner.service} keeps {owner.target} in the anonymous volume {name}, which the dump would overwrite "
         f"with no way back. Mount the restored volume at {owner.target}, or move those data to the trash first: "
@@ -151,7 +153,8 @@ def is_unsettled(volume: Volume) -> bool:
 
 def settle(draft: Draft, volume: Volume) -> None:
     """Leaves the volume's slot with one volume at its mount point, and deletes a blank one that no task has taken."""
-    owner, app = volume.anonymous, (volume.meta.tenant, volume.app)
+    owner = volume.anonymous
+    app = (volume.meta.tenant, volume.app)
     rivals = [each for each in of_slot(draft, *app, owner.service, owner.slot) if each.anonymous.key == owner.key]
     current = [each for each in rivals if serving(holder_of(draft, each) or Task())]
     for other in rivals:

@@ -32,7 +32,8 @@ def forgotten(subject: Subject, snapshots: Iterable[BackupSnapshot]) -> list[Bac
 
 def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
     """Records which volumes, and whether the state, are behind their backups. `snapshots` are all at the target."""
-    cluster, by_name = own_cluster(draft.store), defaultdict[tuple[str, str], list[BackupSnapshot]](list)
+    cluster = own_cluster(draft.store)
+    by_name = defaultdict[tuple[str, str], list[BackupSnapshot]](list)
     for each in snapshots:
         if (each.cluster_id, each.history) == (cluster.meta.id, history_of(cluster)):
             by_name[each.tenant, each.volume].append(each)
@@ -45,7 +46,8 @@ def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapsho
 def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
     if not (found := forgotten(subject, snapshots)):
         return
-    status, newest = status_of(draft.edit(subject)), max(found, key=lambda each: (not each.behind, each.stamp_unix_ms))
+    status = status_of(draft.edit(subject))
+    newest = max(found, key=lambda each: (not each.behind, each.stamp_unix_ms))
     status.stamp_unix_ms = max(each.stamp_unix_ms for each in found)
     if not (newest.behind and status.HasField("ahead")):
         _set_ahead(status, newest, target)
@@ -53,7 +55,8 @@ def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequ
 
 def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> None:
     status.ahead.CopyFrom(brief(snapshot))
-    status.ahead.target, status.ahead.series = target, snapshot.series
+    status.ahead.target = target
+    status.ahead.series = snapshot.series
 
 
 def note_setback(volume: Volume, setback: DiskSetback) -> None:

@@ -27,7 +27,8 @@ def history_of(cluster: Cluster) -> str:
 
 def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
     """Sets `foreign` in place. Snapshots of an ancestor history count as the cluster's own until the next one began."""
-    own, until_unix_ms = set[str](), float("inf")
+    own = set[str]()
+    until_unix_ms = float("inf")
     for history in reversed(["", *cluster.histories]):
         made = (each for each in snapshots if (each.cluster_id, each.history) == (cluster.meta.id, history))
         counted = [each for each in made if each.unix_ms < until_unix_ms]

@@ -16,7 +16,8 @@ from spec.volumes.backups import DUMP, ID_CHARACTERS, STOPPED
 RECENT_MS = 48 * 3_600_000
 KNOWN_MAX = 128  # backups of one volume or target
 SHRUNK_FACTOR = 4
-SHRUNK_BYTES_MIN, SHRUNK_FILES_MIN = 64 << 10, 20  # of the earlier backup; smaller ones vary too much
+SHRUNK_BYTES_MIN = 64 << 10  # of the earlier backup; smaller ones vary too much
+SHRUNK_FILES_MIN = 20  # likewise
 SAMPLE_RUNS_MAX = 100  # of a schedule, from which its interval is estimated
 SHOWN_MAX = 5
 
@@ -32,7 +33,8 @@ _PERIODS: dict[str, Callable[[datetime], object]] = {
 def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[str]:
     """Returns the ids that `keep` covers, by the rules of restic 0.17 and later: a rule that finds fewer periods
     than it asks for also keeps the oldest snapshot. `snapshots` are sorted oldest first."""
-    zone, kept = parse_zone(policy.time_zone), set[str]()
+    zone = parse_zone(policy.time_zone)
+    kept = set[str]()
     for rule, count in policy.keep.ListFields():
         period = _PERIODS.get(rule.name)
         last_of = {
@@ -77,7 +79,8 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: I
 
 def _reach_ms(policy: BackupPolicy) -> float:
     """Estimates how far back `keep.last` reaches."""
-    cron, moments = parse(policy.cron, policy.time_zone), [0]
+    cron = parse(policy.cron, policy.time_zone)
+    moments = [0]
     while len(moments) <= SAMPLE_RUNS_MAX and (moment := cron.next_after(moments[-1])) is not None:
         moments.append(moment)
     return policy.keep.last * (moments[-1] - moments[1]) / (len(moments) - 2) if len(moments) > 2 else 0
@@ -120,7 +123,8 @@ def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
     for each in snapshots:
         each.incomplete = each.incomplete or each.id.startswith(tuple(status.incomplete_ids))
         if (noted := known.get(each.id[:ID_CHARACTERS])) is not None:
-            each.manual, each.shrunk = each.manual or noted.manual, noted.shrunk
+            each.manual = each.manual or noted.manual
+            each.shrunk = noted.shrunk
             each.bytes, each.files = each.bytes or noted.bytes, each.files or noted.files
 
 

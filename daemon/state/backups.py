@@ -21,7 +21,8 @@ from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS
 from spec.volumes.storage import MEMORY, full_name
 
 HOUR_MS = 3_600_000
-OVERDUE_MS, OVERDUE_RUNNING_MS = HOUR_MS, 24 * HOUR_MS  # after the scheduled time
+OVERDUE_MS = HOUR_MS  # after the scheduled time
+OVERDUE_RUNNING_MS = 24 * HOUR_MS  # likewise
 RETENTION_FAILING_MS = 2 * HOUR_MS  # well above the time for which a stale lock holds
 
 Subject = Volume | BackupTarget  # of backups; a target stands for the cluster's state
@@ -89,12 +90,14 @@ def is_guarded(volume: Volume) -> bool:
 def note_loss(volume: Volume) -> None:
     """Records in place that the volume's data are lost, so that a guarded volume waits for a restore."""
     if is_guarded(volume):
-        volume.backup_status.awaited, volume.backup_status.loading = True, False
+        volume.backup_status.awaited = True
+        volume.backup_status.loading = False
 
 
 def waits_for_restore(volume: Volume) -> str:
     """Returns why a restore keeps tasks from using the volume now; empty if none does."""
-    status, name = volume.backup_status, full_name(volume)
+    status = volume.backup_status
+    name = full_name(volume)
     if status.run.HasField("restore") and not (status.run.load or status.run.staged or status.run.path):
         return f"waits until volume {name} is restored"
     return f"waits for the data of volume {name}: {advice_on(volume, _restore_advice(name))}" if status.awaited else ""
@@ -119,7 +122,8 @@ def needs_attention(status: BackupStatus) -> bool:
 
 def format_shrinking(volume: Volume, made: BackupSnapshot) -> tuple[str, str]:
     """Returns the message and the advice for a backup that has shrunk."""
-    before, name = volume.backup_status.before_shrinking, full_name(volume)
+    before = volume.backup_status.before_shrinking
+    name = full_name(volume)
     return (
         f"backup {made.id[:ID_CHARACTERS]} has only {format_size(made)}, and the one of {utc_text(before.unix_ms)} "
         f"had {format_size(before)}",
@@ -132,11 +136,13 @@ def format_ahead(subject: Subject) -> tuple[str, str]:
     """Returns the message and the advice for a backup that is newer than the cluster remembers."""
     ahead = status_of(subject).ahead
     if isinstance(subject, Volume):
-        what, back_up = "the volume", f"volume backup {full_name(subject)}"
+        what = "the volume"
+        back_up = f"volume backup {full_name(subject)}"
         back_up += f" --to {ahead.target}" * (not subject.backup.target)
         restore = f"`fairway volume restore {full_name(subject)} --from {ahead.target} --backup {ahead.id} --replace`"
     else:
-        what, back_up = "its state", f"cluster backup --to {ahead.target}"
+        what = "its state"
+        back_up = f"cluster backup --to {ahead.target}"
         restore = "`fairway cluster restore` on a new server"
     return (
         f"the cluster has gone back in time: backup {ahead.id} of {what}, made on {utc_text(ahead.unix_ms)}, is newer "
@@ -153,7 +159,8 @@ def _age_problems(subject: Subject) -> Iterator[VolumeProblem]:
 
 def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]:
     yield from _age_problems(volume)
-    status, name = volume.backup_status, full_name(volume)
+    status = volume.backup_status
+    name = full_name(volume)
     if (status.awaited or status.loading) and not status.HasField("run"):
         failed = status.last.HasField("restore") and status.last.result.error
         message = f"its restore failed: {failed}" if failed else "its data are lost, and it waits for a restore"
@@ -188,7 +195,8 @@ def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumePr
 
 
 def _problems(status: BackupStatus, what: str, command: str, now_unix_ms: int) -> Iterator[VolumeProblem]:
-    level, advice = VolumeProblem.LEVEL_WARNING, f"earlier backups are kept. To try again now: `fairway {command}`"
+    level = VolumeProblem.LEVEL_WARNING
+    advice = f"earlier backups are kept. To try again now: `fairway {command}`"
     if status.failure and len(status.known) > 1:
         advice += ". If the target is full, `fairway backup rm` makes room"
     grace_ms = OVERDUE_RUNNING_MS if status.HasField("run") else OVERDUE_MS

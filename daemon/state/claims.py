@@ -15,7 +15,9 @@ from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
 from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, describe_missing, fails_over, full_name
 
-GROW, DELETE, MEASURE = "grow ", "delete ", "measure "  # keys of results in a VolumeReport
+GROW = "grow "  # the key of a result in a VolumeReport
+DELETE = "delete "  # likewise
+MEASURE = "measure "  # likewise
 CSI_NODES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 400
 
@@ -65,7 +67,8 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
     running_ms = claim.lease_ms if is_leased(volume) and volume.node_id == node.meta.id else 0
     claim.number += 1
     claim.state, claim.lease_ms = Claim.STATE_GRANTED, max(lease_ms_of(volume.storage), running_ms)
-    claim.heard_unix_ms, claim.revoked = 0, False
+    claim.heard_unix_ms = 0
+    claim.revoked = False
     for plugin in node.description.storage.plugins:
         if plugin.name == volume.storage.plugin:
             others = [each for each in claim.csi_node_ids if each != plugin.node_id]
@@ -73,7 +76,10 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
             claim.csi_detached_ids[:] = [each for each in claim.csi_detached_ids if each in claim.csi_node_ids[:-1]]
     if (copy := copy_on(volume, node.meta.id)) is not None:
         volume.copies.remove(copy)
-    volume.node_id, volume.pool, volume.problem, volume.unchanged = node.meta.id, pool, "", False
+    volume.node_id = node.meta.id
+    volume.pool = pool
+    volume.problem = ""
+    volume.unchanged = False
     volume.ClearField("move")
     volume.ClearField("search")
     if not volume.created:
@@ -89,7 +95,8 @@ def note_detached(volume: Volume, *, own_too: bool = False) -> None:
 def claim_folder(volume: Volume, node: Node) -> None:
     """Gives a plain folder on that host its first claim."""
     if not volume.HasField("claim"):
-        volume.created, volume.fresh = not volume.fresh, False
+        volume.created = not volume.fresh
+        volume.fresh = False
         grant(volume, node, DEFAULT_POOL)
 
 
@@ -102,7 +109,10 @@ def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
         volume.ClearField("source")
     for each in volume.copies:
         each.discard = True
-    volume.node_id, volume.pool, volume.created, volume.problem = "", "", False, ""
+    volume.node_id = ""
+    volume.pool = ""
+    volume.created = False
+    volume.problem = ""
     volume.claim.state = Claim.STATE_RELEASED
     for name in ("move", "snapshots", "restore", "search", "conversion", "replaced"):
         volume.ClearField(name)
@@ -118,7 +128,8 @@ def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
     def name_of(node_id: str) -> str:
         return nodes[node_id].meta.name if node_id in nodes else "a removed host"
 
-    name, state = f"volume {volume.meta.name}", volume.claim.state
+    name = f"volume {volume.meta.name}"
+    state = volume.claim.state
     if volume.removing:
         return f"waits until {name} is removed"
     if restoring := waits_for_restore(volume):

@@ -40,7 +40,8 @@ def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
 
 def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
     """Returns the running task whose namespaces a pending task should join, or a message why there is none yet."""
-    name, shared = owner_name(spec_of(task)), format_shared(spec_of(task))
+    name = owner_name(spec_of(task))
+    shared = format_shared(spec_of(task))
     owner = owner_service(draft, task)
     if owner is None or owner.removing:
         return f"there is no service {name}, whose {shared} it shares"

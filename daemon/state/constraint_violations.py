@@ -22,7 +22,8 @@ def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) 
     known: dict[tuple[str, ...], str | None] = {}
     constrained: dict[str, bool] = {}  # by revision id, so that most tasks are passed over without reading a spec
     for task in tasks:
-        node, revision_id = nodes.get(task.node_id), task.revision_id
+        node = nodes.get(task.node_id)
+        revision_id = task.revision_id
         if not revision_id or revision_id not in constrained:
             constrained[revision_id] = bool(spec_of(task).constraints)
         if node is None or not (constrained[revision_id] or task.zone or node.closed_to or node.reserved_for):

@@ -77,7 +77,8 @@ def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator
 
 def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin | None) -> Iterator[str]:
     """Warns if the app seems renamed, by `name` in the file or by its folder, since volumes belong to its name."""
-    table, keys = store.table(Volume), {key for key, spec in app.volumes.items() if not spec.external}
+    table = store.table(Volume)
+    keys = {key for key, spec in app.volumes.items() if not spec.external}
     if not keys or table.by("app", (tenant, app.name)):
         return
     for other in sorted({each.app for each in table if each.meta.tenant == tenant and each.meta.name in keys} - {""}):
@@ -115,7 +116,10 @@ def left_in_default(store: Store, tenant: str, app: control.AppSpec) -> Iterator
 
 class _Change:
     def __init__(self, store: Store, tenant: str, app: str, specs: Specs, whole_app: bool) -> None:
-        self._store, self._tenant, self._app, self._specs = store, tenant, app, specs
+        self._store = store
+        self._tenant = tenant
+        self._app = app
+        self._specs = specs
         services = store.table(Service).by("app", (tenant, app))
         self._before = {each.meta.name: each for each in services if not each.removing and not each.spec.job.once}
         self._removed = sorted(self._before.keys() - specs.keys()) if whole_app else []
@@ -162,7 +166,8 @@ class _Change:
         for volume in sorted({each for data in mounts for each in data.volumes}):
             app, _, name = volume.rpartition("/")
             if found := unused_data.named(self._store, self._tenant, app, name):
-                places, advice = unused_data.places_text(found), unused_data.adoption_advice(volume, found)
+                places = unused_data.places_text(found)
+                advice = unused_data.adoption_advice(volume, found)
                 yield f"volume {volume} does not have the data that lie unused in {places}; {advice}"
 
     def _renamed_from(self, spec: ServiceSpec) -> Service | None:

@@ -123,7 +123,9 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
 
 def _through_migrations(service: objects.Service, find: FindService) -> list[objects.Dependency]:
     """Returns the dependencies for a start after a stop. A migration does not run again, so its own take its place."""
-    found, waiting, seen = [], [*service.spec.depends_on], {service.meta.name}
+    found = []
+    waiting = [*service.spec.depends_on]
+    seen = {service.meta.name}
     while waiting:
         dependency = waiting.pop(0)
         if dependency.condition != objects.Dependency.CONDITION_COMPLETED:
@@ -183,7 +185,8 @@ def _reason(
     current = [task for task in tasks if wanted(task) and task.generation == other.generation]
     failed = ""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-        done, state = has_completed(other, tasks), "completed"
+        done = has_completed(other, tasks)
+        state = "completed"
         fresh = [run for run in other.runs if run.generation == other.generation]
         if fresh and fresh[-1].outcome == objects.JobRun.OUTCOME_FAILED:
             failed = f", which has failed: {fresh[-1].message}"
@@ -195,14 +198,16 @@ def _reason(
         done = has_primary and any(map(serving, current))
         state = "healthy" + ", with a primary" * has_primary_probe(other.spec)
     else:
-        done, state = any(task.status.state in STARTED_STATES for task in current), "started"
+        done = any(task.status.state in STARTED_STATES for task in current)
+        state = "started"
     if (
         other.rollout.back_to
         and not other.rollout.of_app
         and other.rollout.generation == other.generation
         and other.deployed >= service.deployed > 0
     ):
-        done, failed = False, ", whose new version was rolled back"
+        done = False
+        failed = ", whose new version was rolled back"
     if done:
         return ""
     zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not is_global(other.spec) else ""

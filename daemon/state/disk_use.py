@@ -67,7 +67,8 @@ def stop_reason(stop: DiskStop) -> str:
 
 def stop_advice(task: objects.Task, stop: DiskStop) -> str:
     """Returns what an operator should do to get the task running again."""
-    spec, name = spec_of(task), f"{task.app}/{task.service}"
+    spec = spec_of(task)
+    name = f"{task.app}/{task.service}"
     again = "run it again" if spec.job.once else f"`fairway {'trigger' if is_job(spec) else 'restart'} {name}`"
     steps = []
     if stop.place == DiskStop.PLACE_VOLUME and _is_database(spec):

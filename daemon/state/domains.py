@@ -27,7 +27,8 @@ class Domains:
         self._tenant = isolated_tenant(store, tenant)
         self._reserved = app_domains(self._tenant) if self._tenant is not None else {}
         self._foreign = [domain for each in other_isolated_tenants(store, tenant) for domain in each.domains]
-        services, named = _routed(store, tenant), caller_view(store).table(objects.Service)
+        services = _routed(store, tenant)
+        named = caller_view(store).table(objects.Service)
         self._own = _by_host(each for each in services if each.app == app)
         self._protected = _by_host(each for each in services if each.app != app and each.meta.id not in named)
 
@@ -57,7 +58,8 @@ class Domains:
 
     def _takes_requests(self, route: Route, host: str) -> bool:
         served_as = next((name for name in names_covering(host) if name in self._own or name in self._protected), "")
-        theirs, own = self._protected.get(served_as, []), self._own.get(host, [])
+        theirs = self._protected.get(served_as, [])
+        own = self._own.get(host, [])
         if not theirs or any(match_of(each) == match_of(route) for each in own):
             return False
         if served_as.startswith("*.") and not host.startswith("*") and all(map(_is_not_found, theirs)):

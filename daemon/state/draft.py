@@ -158,7 +158,8 @@ class Draft:
 
     def take_wake(self) -> int | None:
         """Returns and clears the earliest time that `wake_at` has requested."""
-        unix_ms, self.wake_at_unix_ms = self.wake_at_unix_ms, None
+        unix_ms = self.wake_at_unix_ms
+        self.wake_at_unix_ms = None
         return unix_ms
 
     def get(self, message: type[M], identifier: str) -> M | None:
@@ -242,7 +243,8 @@ class Draft:
 
     def builder(self) -> TransactionBuilder:
         """Returns the transaction of everything that differs from the store, in the order of the changes."""
-        builder, everything = TransactionBuilder().needs(self._level), unfiltered(self.store)
+        builder = TransactionBuilder().needs(self._level)
+        everything = unfiltered(self.store)
         referred = {each.revision_id for each in self._changed.values() if type(each) is objects.Task}
         for (name, identifier), after in self._changed.items():
             if type(after) is objects.TaskRevision and identifier not in referred:
@@ -278,7 +280,8 @@ class Draft:
 
     def _require_committable(self) -> None:
         transaction = self.builder().build("", "", 0)
-        count, size_bytes = len(transaction.operations), transaction.ByteSize()
+        count = len(transaction.operations)
+        size_bytes = transaction.ByteSize()
         if count > OPERATIONS_MAX or size_bytes > RaftSettings.transaction_bytes_max:
             raise Rejected(f"its next step is too large to commit: {count} objects with {bytes_text(size_bytes)}")
 

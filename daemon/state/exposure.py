@@ -16,7 +16,8 @@ ENCRYPT_ADVICE = "open UDP 51871 and 51872 between the hosts, then run `fairway 
 
 def hosts_in_the_clear(store: Store) -> list[str]:
     """Returns the names of the hosts that send tasks' traffic unencrypted from a public address."""
-    cluster, nodes = cluster_of(store), list(store.table(objects.Node))
+    cluster = cluster_of(store)
+    nodes = list(store.table(objects.Node))
     if cluster.encryption.sending:
         return []
     sites = {node.meta.id: zone_of(node) if is_stretched(cluster) else "" for node in nodes}

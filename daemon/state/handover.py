@@ -50,7 +50,8 @@ def waits_for_holder(
     }
     for volume in volumes:
         for other in stopping[volume.node_id]:
-            own, theirs = mounts_of(task, volume), mounts_of(other, volume)
+            own = mounts_of(task, volume)
+            theirs = mounts_of(other, volume)
             if theirs and not all(mount.read_only for mount in (*own, *theirs)):  # readers do not conflict
                 return _message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))

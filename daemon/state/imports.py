@@ -46,9 +46,11 @@ def region_items(store: Store) -> dict[str, HostItem]:
     """Returns the host items for regions and imports by key; none in a rehearsal, which calls no other region."""
     if is_rehearsal(store):
         return {}
-    items, vips = [], {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
+    items = []
+    vips = {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
     for region in store.table(Region).where(is_routable):
-        name, report = region.meta.name, region.report
+        name = region.meta.name
+        report = region.report
         peer = PeerRegion(
             name=name,
             cluster_id=region.cluster_id,
@@ -66,7 +68,8 @@ def region_items(store: Store) -> dict[str, HostItem]:
 
 def plan_import_addresses(draft: Draft) -> None:
     """Takes a bounded step toward one address lease per import. If the pool is full, an import waits unnamed."""
-    pool, leases = LeasePool(draft.store), _leases(draft.store)
+    pool = LeasePool(draft.store)
+    leases = _leases(draft.store)
     regions = draft.store.table(Region).where(is_routable)
     wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
     for holder in sorted(leases.keys() - wanted)[:LEASES_AT_ONCE_MAX]:

@@ -31,7 +31,8 @@ def _without_contents(service: Service) -> ServiceSpec:
     for mount in spec.container.mounts:
         mount.ClearField("shipped")
     for file in spec.container.files:
-        file.file_id, file.version = "", 0
+        file.file_id = ""
+        file.version = 0
     return spec
 
 
@@ -97,7 +98,8 @@ def take_layer(draft: Draft, task: Task) -> None:
     """Gives a task that has just got its host and image, in place, the layer that waits for it there."""
     owner = layer_owner(draft, task, task.image_digest)
     if owner is not None and owner.node_id == task.node_id and gone(owner):
-        task.layer, task.status.written = layer_of(owner), owner.status.written
+        task.layer = layer_of(owner)
+        task.status.written = owner.status.written
         draft.edit(owner).status.ClearField("written")
 
 

@@ -45,7 +45,8 @@ def _app_of(service: objects.Service) -> tuple[str]:
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
     """Finds services by NAME, APP/NAME, `container_name` or id. An empty `target` gives all of `app`, or all."""
     wanted_app, slash, name = target.rpartition("/")
-    table, only = caller_view(store).table(objects.Service), app or wanted_app
+    table = caller_view(store).table(objects.Service)
+    only = app or wanted_app
     services = table.grouped(_app_of, only) if only else list(table)
     if not target:
         return services

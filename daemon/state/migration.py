@@ -27,7 +27,8 @@ def is_rebalancing_enabled(cluster: objects.Cluster) -> bool:
 def begin_move(draft: Draft, service: objects.Service, slot: int, target: objects.Node, why: str) -> objects.Task:
     """Creates the replacement task, which may be placed only on `target`."""
     task = create_task(draft, service, slot)
-    task.move.node_id, task.move.why = target.meta.id, why
+    task.move.node_id = target.meta.id
+    task.move.why = why
     return task
 
 

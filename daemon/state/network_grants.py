@@ -29,7 +29,8 @@ from spec.tenants import port_range
 
 class PortGrants:
     def __init__(self, store: Store, tenant: str) -> None:
-        own, others = isolated_tenant(store, tenant), other_isolated_tenants(store, tenant)
+        own = isolated_tenant(store, tenant)
+        others = other_isolated_tenants(store, tenant)
         self._tenant = tenant
         self._granted = None if own is None else [port_range(each) for each in own.port_ranges]
         self._foreign = [port_range(each) for other in others for each in other.port_ranges]
@@ -59,7 +60,8 @@ class PortGrants:
 
 
 def _cluster_ports(store: Store) -> set[tuple[str, int]]:
-    tcp, udp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT, CROSSING_PORT, GATEWAY_PORT}, {PROBE_PORT}
+    tcp = {MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT, CROSSING_PORT, GATEWAY_PORT}
+    udp = {PROBE_PORT}
     for node in store.table(objects.Node):
         tcp |= {node.api_port, node.raft_port, node.join_port, node.description.metrics_port.number}
     for cluster in store.table(objects.Cluster):

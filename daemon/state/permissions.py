@@ -26,14 +26,20 @@ from spec.app import DEFAULT_TENANT
 from spec.volumes.remotes import remote_names
 from storage.bind_mounts import is_docker_socket, is_harmless
 
-PRIVILEGED, HOST_NETWORK = Permission.KIND_PRIVILEGED, Permission.KIND_HOST_NETWORK
-HOST_PROCESSES, HOST_IPC = Permission.KIND_HOST_PROCESSES, Permission.KIND_HOST_IPC
-MOUNT, DEVICE = Permission.KIND_MOUNT, Permission.KIND_DEVICE
-CAPABILITY, UNCONFINED = Permission.KIND_CAPABILITY, Permission.KIND_UNCONFINED
-LOG_RECEIVER, ADDRESS = Permission.KIND_LOG_RECEIVER, Permission.KIND_ADDRESS
+PRIVILEGED = Permission.KIND_PRIVILEGED
+HOST_NETWORK = Permission.KIND_HOST_NETWORK
+HOST_PROCESSES = Permission.KIND_HOST_PROCESSES
+HOST_IPC = Permission.KIND_HOST_IPC
+MOUNT = Permission.KIND_MOUNT
+DEVICE = Permission.KIND_DEVICE
+CAPABILITY = Permission.KIND_CAPABILITY
+UNCONFINED = Permission.KIND_UNCONFINED
+LOG_RECEIVER = Permission.KIND_LOG_RECEIVER
+ADDRESS = Permission.KIND_ADDRESS
 EXPORT = Permission.KIND_EXPORT
 ALL_CAPABILITIES = "ALL"
-ANY_SCOPE, TENANT_SCOPE = objects.PERMISSION_SCOPE_ALL, objects.PERMISSION_SCOPE_TENANT
+ANY_SCOPE = objects.PERMISSION_SCOPE_ALL
+TENANT_SCOPE = objects.PERMISSION_SCOPE_TENANT
 DELEGATED_SCOPE = objects.PERMISSION_SCOPE_DELEGATED
 PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
 WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
@@ -74,7 +80,8 @@ class Requester:
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Requester:
         """Returns the asker for any caller's deploy. daemon/access/privileged_services.py is stricter with
         non-admins."""
-        strictness, tenant = Strictness(store), tenant or DEFAULT_TENANT
+        strictness = Strictness(store)
+        tenant = tenant or DEFAULT_TENANT
         return cls(
             tenant, app, service, TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE, tenant in strictness
         )
@@ -245,10 +252,8 @@ def scope_on(
     tenant = task.meta.tenant
     if tenant not in strictness and not any(each.delegated for each in permissions):
         return ANY_SCOPE
-    asked, delegated = (
-        required_and_optional_access(spec_of(task).container),
-        replace(Requester.of(task), scope=DELEGATED_SCOPE),
-    )
+    asked = required_and_optional_access(spec_of(task).container)
+    delegated = replace(Requester.of(task), scope=DELEGATED_SCOPE)
     if (asked or tenant in strictness) and not refused(asked, delegated, node_id, None, permissions):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE

@@ -77,7 +77,9 @@ class Pools:
 
     def choose(self, node: Node, volume: Volume) -> str | Refusal:
         """Returns the pool for the volume (empty for a driver without pools), or why the host has none."""
-        asked, has, node_id = volume.storage, node.description.storage, node.meta.id
+        asked = volume.storage
+        has = node.description.storage
+        node_id = node.meta.id
         copy = copy_on(volume, node_id)
         if (copy is not None and copy.discard) or (node_id, volume.meta.id) in self._left:
             return _has(f"old data of volume {volume.meta.name} to clear away", "wait for {host}")

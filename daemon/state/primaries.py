@@ -27,7 +27,8 @@ SUCCESSOR_MS_MAX = 360_000  # a task that has given the role up waits this long 
 def primaries(store: Store, service_id: str) -> list[objects.Task]:
     """Returns the tasks that claim the role. The claim of a host that is silent, or down only because its daemon is,
     may be outdated, and counts only while there is no fresher one."""
-    claimed, nodes = store.table(objects.Task).grouped(_claimed_service, service_id), unfiltered(store)
+    claimed = store.table(objects.Task).grouped(_claimed_service, service_id)
+    nodes = unfiltered(store)
 
     def on_hosts_in_state(is_meant: Callable[[int], bool]) -> list[objects.Task]:
         hosts = ((task, nodes.get(objects.Node, task.node_id)) for task in filter(claims_role, claimed))

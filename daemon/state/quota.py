@@ -242,12 +242,14 @@ def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) 
     if after <= used or not quota.HasField(name) or after <= getattr(quota, name):
         return ""
     field = _FIELDS[name]
-    format_value, allowed = field.kind.format_value, format_amount(name, getattr(quota, name))
+    format_value = field.kind.format_value
+    allowed = format_amount(name, getattr(quota, name))
     if name.endswith(("_bytes", "_millis")):
         state = f"{format_value(used)} is in use, and it takes {format_value(after - used)}"
         enough = f"{-(-after // MIB)}M" if name.endswith("_bytes") else f"{after / 1000:g}"
     else:
-        state, enough = f"{used} are in use", str(after)
+        state = f"{used} are in use"
+        enough = str(after)
     return f"{_allows(tenant, allowed)} {state}; {_remedy(tenant, f'--{field.key} {enough}')}"
 
 

@@ -169,7 +169,8 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
     uses: dict[str, bool] = {}
     foreign: set[str] = set()
     granted: set[str] = set()  # names of other tenants, where a grant decides and not who came first
-    domains, isolated = Domains(store, tenant, app), isolated_tenants(store)
+    domains = Domains(store, tenant, app)
+    isolated = isolated_tenants(store)
     for other in others:
         name = _name(store, other)
         for route in other.spec.http.routes:

@@ -35,7 +35,8 @@ def is_convertible(storage: Storage) -> bool:
 
 def conversion_obstacle(draft: Draft, volume: Volume, asked: Storage) -> str:
     """Returns why the volume's host cannot take the converted volume, with the next step; empty if it can."""
-    home, new = draft.store.get(Node, volume.node_id), Volume(meta=volume.meta, storage=asked)
+    home = draft.store.get(Node, volume.node_id)
+    new = Volume(meta=volume.meta, storage=asked)
     if home is None or not (refusal := draft.pools.refusal(home, [new])):
         return ""
     new.storage.size_bytes = 0
@@ -92,7 +93,8 @@ def require_level(draft: Draft, storage: Storage) -> None:
 def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     """Grows the volume to `size_bytes`, and reserves the space in its pools. Raises Refused."""
     require(draft, volume, DriverCapability.GROW, "grow")
-    name, more = full_name(volume), size_bytes - volume.storage.size_bytes
+    name = full_name(volume)
+    more = size_bytes - volume.storage.size_bytes
     if more < 0:
         way = (
             "`fairway volume convert` copies it to a smaller one"
@@ -107,13 +109,15 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
         draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=more)))
     if more:
         edited = draft.edit(volume)
-        edited.storage.size_bytes, edited.grow_problem = size_bytes, ""
+        edited.storage.size_bytes = size_bytes
+        edited.grow_problem = ""
 
 
 def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume | None = None) -> list[str]:
     """Applies a Compose file's storage settings, and returns warnings. For a slot's volume, `named` is the declared
     volume. Raises Refused."""
-    had, name = volume.storage, f"volume {volume.meta.name}"
+    had = volume.storage
+    name = f"volume {volume.meta.name}"
     if not volume.node_id and not volume.copies:
         if asked.ByteSize():
             draft.edit(volume).storage.CopyFrom(settled(asked))
@@ -127,7 +131,8 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
         raise Refused(f"{name} exists, so its {key} cannot change; {way()}", Kind.NOT_POSSIBLE)
     if asked.size_bytes > had.size_bytes:
         grow(draft, volume, asked.size_bytes)
-    copied, edited = had.copies, draft.edit(volume)
+    copied = had.copies
+    edited = draft.edit(volume)
     for field in ("copies", "interval_ms", "lease_ms", "owner"):
         if getattr(had, field) != getattr(asked, field):
             setattr(edited.storage, field, getattr(asked, field))

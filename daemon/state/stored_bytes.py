@@ -64,7 +64,8 @@ def _added_by_service(before: objects.Service | None, after: objects.Service, ad
     """Includes the tasks and the revision that the orchestrator creates afterwards."""
     tasks = max(tasks_max(after.spec) - (tasks_max(before.spec) if before is not None else 0), 0) * TASK_BYTES
     if before is not None:
-        old, new = _settings(before), _settings(after)
+        old = _settings(before)
+        new = _settings(after)
         # A smaller version needs room at first, but it is the way back under the quota.
         if new == old or new.ByteSize() <= old.ByteSize() * SHRUNK_RATIO:
             return tasks

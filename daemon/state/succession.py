@@ -33,13 +33,15 @@ def succeed(draft: Draft, task: Task, image: Image) -> None:
         task.hostname = name
     task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
     if before is not None:
-        task.status.ipv6_only, task.status.ipv4_only = before.status.ipv6_only, before.status.ipv4_only
+        task.status.ipv6_only = before.status.ipv6_only
+        task.status.ipv4_only = before.status.ipv4_only
     if before is None and task.slot > 1:
         before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
     if declared := declared_tcp_ports(spec_of(task)):
         _expect_ports(task, declared, before or Task())
     elif before is not None and before.status.listens:
-        old, new = spec_of(before).container, spec_of(task).container
+        old = spec_of(before).container
+        new = spec_of(task).container
         task.status.listens = (old.entrypoint, old.command) == (new.entrypoint, new.command)
 
 

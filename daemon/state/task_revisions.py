@@ -33,7 +33,8 @@ def set_spec(draft: Draft, task: objects.Task, service: objects.Service, like: o
             add_slot_to_volumes(spec, task.slot)
         task.meta.labels.update(labels_for_templates(spec, service))
         return
-    task.spec_replicas, task.spec_restarted = source.replicas, source.restarted
+    task.spec_replicas = source.replicas
+    task.spec_restarted = source.restarted
     origin = None if like is None else like.revision_id or like.meta.id
     key = (service.meta.id, service.meta.version, service.generation, origin)
     _refer(draft, task, key, lambda: _revision_of(service, source, like))

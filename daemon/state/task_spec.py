@@ -45,7 +45,9 @@ def fill_spec(task: objects.Task) -> None:
     if task.revision_id:
         task.spec.CopyFrom(spec_of(task))  # type: ignore[misc]
         task.meta.labels.update(SHARED[task.revision_id].revision.meta.labels)
-        task.revision_id, task.spec_replicas, task.spec_restarted = "", 0, 0
+        task.revision_id = ""
+        task.spec_replicas = 0
+        task.spec_restarted = 0
 
 
 def size_with_spec(task: objects.Task) -> int:

@@ -25,7 +25,8 @@ def render_task_templates(task: objects.Task, node_name: str, architecture: str)
     if not texts_with_braces(spec_of(task).container):
         return task
     task = with_spec(task)
-    filled, subject = deepcopy(task), _subject(task, node_name, architecture)
+    filled = deepcopy(task)
+    subject = _subject(task, node_name, architecture)
     spec_of(filled).container.CopyFrom(filled_container(spec_of(task).container, subject))
     return filled
 

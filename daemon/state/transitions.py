@@ -39,7 +39,8 @@ def as_published(service: Service) -> Service:
     if not in_transition(service):
         return service
     service = deepcopy(service)
-    spec, transition = service.spec, service.transition
+    spec = service.spec
+    transition = service.transition
     if spec.http.routes and (transition.retiring or transition.HasField("kept_http")):
         spec.http.ClearField("routes")
     if spec.http.port:
@@ -83,7 +84,8 @@ def with_present_secrets(store: Store, service: Service, revision: Revision) -> 
     """Returns the revision without undoing rotations, since an old password has leaked or no longer works, and the
     name of a secret that was rotated."""
     present = {each.name: each for each in all_files(service.spec) if each.kind == FILE_KIND_SECRET}
-    settled, rotated = deepcopy(revision), ""
+    settled = deepcopy(revision)
+    rotated = ""
     for mount in all_files(settled.spec):
         now = present.get(mount.name, mount) if mount.kind == FILE_KIND_SECRET else mount
         file = store.get(TaskFile, now.file_id)

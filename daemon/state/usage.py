@@ -33,7 +33,9 @@ class TenantObjects:
     """Lists the objects of one tenant, as they will be after `changes`."""
 
     def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
-        self.store, self.tenant, self._changes = unfiltered(store), tenant, changes
+        self.store = unfiltered(store)
+        self.tenant = tenant
+        self._changes = changes
         self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
 
     def of(self, tenant: str) -> TenantObjects:
@@ -111,7 +113,8 @@ def usage_of(held: TenantObjects) -> objects.Quota:
 
 def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change]) -> None:
     """Raises Refused if the changes exceed the tenant's quota. Usage that is over it already may stay or shrink."""
-    name, quota = tenant.meta.name, tenant.quota
+    name = tenant.meta.name
+    quota = tenant.quota
     for change in changes:
         for problem in _uncountable(tenant, change.before, change.after):
             raise Refused(problem, Kind.EXHAUSTED)
@@ -119,7 +122,8 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
         used = stored_bytes(store, name)
         if problem := excess(name, quota, "store_bytes", used, used + added):
             raise Refused(problem, Kind.EXHAUSTED)
-    before, after = TenantObjects(store, name), TenantObjects(store, name, changes)
+    before = TenantObjects(store, name)
+    after = TenantObjects(store, name, changes)
     for field, _ in quota.ListFields():
         kind, count = _COUNTED.get(field.name, (None, None))
         if kind is None or count is None or not any(isinstance(change.after, kind) for change in changes):
@@ -139,7 +143,8 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
 
 def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
     """Yields a problem for each missing limit or size, without which an object could use any amount uncounted."""
-    name, quota = tenant.meta.name, tenant.quota
+    name = tenant.meta.name
+    quota = tenant.quota
     unsized = isinstance(after, objects.Volume) and not after.storage.size_bytes
     if unsized and quota.HasField("disk_bytes") and (before is None or before.storage.size_bytes):
         yield (
@@ -151,7 +156,8 @@ def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[st
     spec = after.spec
     if before is not None and before.spec.resources == spec.resources and before.spec.replicas >= spec.replicas:
         return
-    service, resources = f"service {after.app}/{after.meta.name}", spec.resources
+    service = f"service {after.app}/{after.meta.name}"
+    resources = spec.resources
     for what, key, limited, limit in (
         ("CPU", "cpus", quota.HasField("cpu_limit_millis"), resources.cpu_limit_millis),
         ("memory", "memory", quota.HasField("memory_limit_bytes"), resources.memory_limit_bytes),

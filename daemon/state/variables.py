@@ -24,7 +24,8 @@ def without_variables(spec: objects.ServiceSpec) -> objects.ServiceSpec:
 
 def variable_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
     """Describes the changes to the variables of two opened containers, by name only."""
-    was, now = _values_by_name(before), _values_by_name(after)
+    was = _values_by_name(before)
+    now = _values_by_name(after)
     return [
         f"environment {name} {'added' if name not in was else 'removed' if name not in now else 'changed'}"
         for name in sorted(was.keys() | now.keys())

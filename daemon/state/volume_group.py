@@ -28,7 +28,8 @@ class Group:
         self.node_id = first.node_id
         self.home = nodes.get(first.node_id)
         self.services: dict[str, objects.Service] = {}
-        found, waiting = {first.meta.id: first}, [first]
+        found = {first.meta.id: first}
+        waiting = [first]
         while waiting:
             for service, together in users_of(draft, waiting.pop()):
                 self.services[service.meta.id] = service
@@ -70,7 +71,8 @@ class Group:
         assert self.home is not None
         for each in map(self._draft.edit, self.volumes):
             claim_folder(each, self.home)
-            pool, copy = self._draft.pools.reserve(target, each), copy_on(each, target.meta.id)
+            pool = self._draft.pools.reserve(target, each)
+            copy = copy_on(each, target.meta.id)
             if copy is None and pool:
                 copy = each.copies.add(id=self._draft.new_id(), node_id=target.meta.id, pool=pool)
             had = copy.taken_unix_ms if copy is not None else 0
@@ -93,8 +95,10 @@ class Group:
         for each in map(self._draft.edit, self.volumes):
             pool = ""
             if (copy := copy_on(each, target.meta.id)) is not None:
-                pool, old = copy.pool, VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=each.pool)
-                old.taken_unix_ms, old.current = copy.taken_unix_ms, True
+                pool = copy.pool
+                old = VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=each.pool)
+                old.taken_unix_ms = copy.taken_unix_ms
+                old.current = True
                 each.copies.append(old)
             grant(each, target, pool)
         self._leave_memory()
@@ -109,9 +113,11 @@ class Group:
 
     def fail_over(self, target: Node) -> None:
         """Fails over to a host that has the data. The old host's tasks count as ended from then on."""
-        draft, name = self._draft, self.home.meta.name if self.home is not None else "a removed host"
+        draft = self._draft
+        name = self.home.meta.name if self.home is not None else "a removed host"
         for each in map(draft.edit, self.volumes):
-            told, pool = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name), ""
+            told = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name)
+            pool = ""
             if (copy := copy_on(each, target.meta.id)) is not None:
                 pool = copy.pool
                 if self.holders or not copy.current:
@@ -165,7 +171,8 @@ def spec_for(service: objects.Service, volume: Volume) -> objects.ServiceSpec:
 
 def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, list[Volume]]]:
     """Yields the services that mount a volume, each with all the volumes that those tasks mount."""
-    table, app = draft.store.table(objects.Service), (volume.meta.tenant, volume.app)
+    table = draft.store.table(objects.Service)
+    app = (volume.meta.tenant, volume.app)
     others = (each for each in table.where(uses_external) if (each.meta.tenant, each.app) != app)
     for service in (*table.by("app", app), *others):
         spec = spec_for(service, volume)

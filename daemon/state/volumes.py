@@ -50,7 +50,8 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
         if why := own_volume_refusal(draft, template):
             raise Refused(why, Kind.EXHAUSTED)
         meta = objects.Meta(id=draft.new_id(), name=name, tenant=template.meta.tenant, labels=template.meta.labels)
-        meta.created_unix_ms, meta.format = draft.now_unix_ms, template.meta.format
+        meta.created_unix_ms = draft.now_unix_ms
+        meta.format = template.meta.format
         return draft.create(
             objects.Volume(
                 meta=meta,
@@ -83,7 +84,8 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     if why := host_refusal(node, volume.meta.tenant):
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {why}", Kind.NOT_POSSIBLE)
     if not needs_claim(volume):
-        volume.node_id, volume.problem = node.meta.id, ""
+        volume.node_id = node.meta.id
+        volume.problem = ""
         volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host never reports that it was created
         volume.ClearField("search")
     elif (refusal := draft.pools.refusal(node, [volume])) is not None:
@@ -113,7 +115,8 @@ def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, ob
 
 def leave_host(volume: objects.Volume) -> objects.Volume:
     """Clears the volume's host in place, and returns the volume."""
-    volume.node_id, volume.unchanged = "", False  # until its next host has checked it
+    volume.node_id = ""
+    volume.unchanged = False  # until its next host has checked it
     return volume
 
 

@@ -74,7 +74,9 @@ def secrets(parts: Parts) -> Iterator[Feature]:
 
 
 def images(parts: Parts) -> Iterator[Feature]:
-    config, store, voter = parts.config, parts.runtime.images, parts.voter
+    config = parts.config
+    store = parts.runtime.images
+    voter = parts.voter
 
     def may_read_files(node_id: str, digest: str) -> bool:
         if voter is not None:

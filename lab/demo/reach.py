@@ -33,9 +33,11 @@ def main() -> None:
     for url in sys.argv[1:]:
         began = time.monotonic()
         try:
-            text, ok = ask(url), True
+            text = ask(url)
+            ok = True
         except (OSError, ValueError) as error:
-            text, ok = str(error), False
+            text = str(error)
+            ok = False
         results.append({"ok": ok, "ms": (time.monotonic() - began) * 1e3, "text": text})
     print(json.dumps(results))
 

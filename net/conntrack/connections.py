@@ -78,7 +78,8 @@ class Connections:
 
     def take_ends(self) -> list[End]:
         """Returns the ends that have lost their connections since the last call, and need a challenge."""
-        ends, self._ends = self._ends, []
+        ends = self._ends
+        self._ends = []
         return ends
 
     def end_balanced(self, addresses: Collection[str]) -> list[str]:

@@ -86,8 +86,10 @@ def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
     for answer in answers:
         family = answer.body[0]
         whole = attribute_map(answer.body, HEADER.size)
-        original, reply = attribute_map(whole.get(ORIGINAL, b"")), attribute_map(whole.get(REPLY, b""))
-        asked_ip, answer_ip = attribute_map(original.get(TUPLE_IP, b"")), attribute_map(reply.get(TUPLE_IP, b""))
+        original = attribute_map(whole.get(ORIGINAL, b""))
+        reply = attribute_map(whole.get(REPLY, b""))
+        asked_ip = attribute_map(original.get(TUPLE_IP, b""))
+        answer_ip = attribute_map(reply.get(TUPLE_IP, b""))
         protocol = attribute_map(reply.get(TUPLE_PROTOCOL, b""))
         asked_ports = attribute_map(original.get(TUPLE_PROTOCOL, b""))
         first = 1 if family == socket.AF_INET else 3  # source, then destination

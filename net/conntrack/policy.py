@@ -47,7 +47,8 @@ class Parties:
     def _judge(self, entry: Entry) -> bool:
         if entry.asked in (PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
             return False
-        source, target = self._party(entry.source), self._party(entry.answers)
+        source = self._party(entry.source)
+        target = self._party(entry.answers)
         if source is None or target is None or TASK not in (source.kind, target.kind):
             return False
         if target.kind == HOST and entry.port in (MESH_OUT_PORT, CROSSING_PORT):

@@ -103,7 +103,8 @@ class Answers:
         """Updates the names. Never raises, since the firewall must get the change in any case."""
         try:
             self._names.advance(desired, index, change)
-            self.failure, self._missed = "", set()
+            self.failure = ""
+            self._missed = set()
         except Exception as error:
             if describe(error) != self.failure:
                 log.exception("the names cannot be updated")

@@ -158,7 +158,8 @@ class World:
         return Verdict(tuple(steps) or (Step(EGRESS, True, "no policy concerns hosts and what is outside"),))
 
     def _egress(self, connection: Connection) -> Step:
-        source, target = connection.source, connection.target
+        source = connection.source
+        target = connection.target
         if itself(connection):
             return Step(EGRESS, True, "a task reaches itself")
         known = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
@@ -171,7 +172,8 @@ class World:
         return _judged(EGRESS, deciding, found, f"{source.label} to {target.label}")
 
     def _ingress(self, connection: Connection) -> Step:
-        source, target = connection.source, connection.target
+        source = connection.source
+        target = connection.target
         if source.kind == HOST:
             return Step(INGRESS, True, "hosts reach every task")
         if itself(connection):
@@ -195,7 +197,8 @@ class World:
 
     def _without_consent(self, connection: Connection) -> str:
         """Returns the target's tenant if the source's egress rules must name it but do not, or else ""."""
-        source, target = connection.source.service, connection.target.service
+        source = connection.source.service
+        target = connection.target.service
         if source is None or target is None or not self._policies.separates(source.tenant, target.tenant):
             return ""
         return "" if self._policies.agrees(source, target.tenant) else target.tenant
@@ -218,7 +221,8 @@ class World:
 
     def _default(self, connection: Connection) -> Step:
         """Returns the ingress decision that applies without policies."""
-        source, target = connection.source, connection.target
+        source = connection.source
+        target = connection.target
         if connection.published:
             return Step(INGRESS, True, "published ports are open to all")
         if source.kind == OUTSIDE:

@@ -41,7 +41,8 @@ class PolicyReach:
             self._found = {}
             self._unasked = {}
         for service_id in change.services:
-            before, after = self._services.get(service_id), index.frontends.get(service_id)
+            before = self._services.get(service_id)
+            after = index.frontends.get(service_id)
             same = before is after or (before and after and as_policies_see(before) == as_policies_see(after))
             if same and service_id not in self._boundary.faults:
                 continue

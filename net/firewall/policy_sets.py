@@ -57,7 +57,8 @@ class PolicyElements:
         if change.policies:
             self.policies = Policies(desired.policies, desired.isolated_tenants)
         if change.tasks:
-            before, self._local = self._local, _by_service(desired.tasks)
+            before = self._local
+            self._local = _by_service(desired.tasks)
             known = before.keys() | self._local.keys()
             touched.update(service_id for service_id in known if before.get(service_id) != self._local.get(service_id))
         if change.policies or change.networks or rebuild:
@@ -124,7 +125,8 @@ class PolicyElements:
 
     def _regroup(self, service_id: str, index: DesiredIndex) -> bool:
         """Recomputes the groups of a service's tasks, and returns whether they changed."""
-        before, after = self.frontends.get(service_id), index.frontends.get(service_id)
+        before = self.frontends.get(service_id)
+        after = index.frontends.get(service_id)
         if after is not None:
             self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
             self.frontends[service_id] = after

@@ -150,7 +150,8 @@ class RulesetPlan:
                 new = service_rules(frontend, endpoints, local, self._ipv6_prefix)
             if new.elements:
                 self._services[service_id] = new
-            before, after = old.elements, new.elements
+            before = old.elements
+            after = new.elements
             removed.update(item for item in before.items() if after.get(item[0], before) != item[1])
             added.update(item for item in after.items() if before.get(item[0], after) != item[1])
             draws |= new.draws
@@ -228,10 +229,8 @@ class RulesetPlan:
                     del self._members[network_id]
         if change.tasks or change.networks or rebuild:
             self._advance_tasks(index, steps)
-        before, self._local = (
-            self._local,
-            {key: of for key, of in index.local_networks.items() if key in index.networks},
-        )
+        before = self._local
+        self._local = {key: of for key, of in index.local_networks.items() if key in index.networks}
         whole = {
             network_id
             for network_id in self._local

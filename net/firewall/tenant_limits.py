@@ -47,7 +47,8 @@ class TenantLimits:
     ) -> None:
         desired = index.desired
         assert desired is not None
-        was_active, self._active = self._active, desired.config.strict and bool(desired.isolated_tenants)
+        was_active = self._active
+        self._active = desired.config.strict and bool(desired.isolated_tenants)
         if not self._active:
             steps.remove_chains(filter(steps.has_chain, CHAINS))
             return

@@ -48,7 +48,8 @@ _OF_TYPE = {
 @lru_cache(maxsize=64)
 def set_note(shape: SetShape) -> bytes:
     """Returns the user data of a set."""
-    key, data = fields(shape.key_type), fields(shape.data_type)
+    key = fields(shape.key_type)
+    data = fields(shape.data_type)
     parts = [_number(_KEY_BYTE_ORDER, _byte_order(key))]
     if data:
         parts.append(_number(_DATA_BYTE_ORDER, _byte_order(data)))

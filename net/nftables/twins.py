@@ -17,7 +17,8 @@ _PREFIX_BYTES = 12
 
 @lru_cache(maxsize=64)
 def twin_shape(shape: SetShape) -> SetShape:
-    key, data = _places(shape.key_type), _places(shape.data_type)
+    key = _places(shape.key_type)
+    data = _places(shape.data_type)
     return SetShape(
         _of_ipv6(shape.key_type),
         shape.key_bytes + _PREFIX_BYTES * len(key),
@@ -29,7 +30,8 @@ def twin_shape(shape: SetShape) -> SetShape:
 
 def twin_elements(shape: SetShape, elements: Elements, prefix: bytes) -> dict[bytes, Data]:
     """Converts elements to IPv6. `shape` is that of the IPv4 set."""
-    key_places, data_places = _places(shape.key_type), _places(shape.data_type)
+    key_places = _places(shape.key_type)
+    data_places = _places(shape.data_type)
     return {
         _behind(prefix, key, key_places): _behind(prefix, data, data_places) if isinstance(data, bytes) else data
         for key, data in elements.items()

@@ -101,15 +101,19 @@ def _changes(side: str, changes: http.HeaderChanges) -> Json:
 
 
 def _new_path(route: http.Route, change: http.UrlChange) -> Json:
-    old, new = re.escape(route.path.rstrip("/")), change.prefix.rstrip("/")
+    old = re.escape(route.path.rstrip("/"))
+    new = change.prefix.rstrip("/")
     if change.path:
-        old, new = ".*", change.path
+        old = ".*"
+        new = change.path
     elif not change.prefix:
         return {}
     elif not new:
-        old, new = f"{old}/?", "/"
+        old = f"{old}/?"
+        new = "/"
     elif not old:
-        old, new = "/", f"{new}/"
+        old = "/"
+        new = f"{new}/"
     return {"regex_rewrite": {"pattern": {"regex": f"^{old}"}, "substitution": new}}
 
 

@@ -37,7 +37,8 @@ class Envelopes:
         return nonce + self._cipher.encrypt(nonce, message.SerializeToString(), message.DESCRIPTOR.full_name.encode())
 
     def open(self, kind: type[M], envelope: bytes) -> M:
-        nonce, sealed = envelope[:_NONCE_BYTES], envelope[_NONCE_BYTES:]
+        nonce = envelope[:_NONCE_BYTES]
+        sealed = envelope[_NONCE_BYTES:]
         try:
             return kind.FromString(self._cipher.decrypt(nonce, sealed, kind.DESCRIPTOR.full_name.encode()))
         except (InvalidTag, DecodeError) as error:

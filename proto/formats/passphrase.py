@@ -96,7 +96,8 @@ def unsealed(seal: BackupSeal, key: bytes, cluster_id: str) -> bytes:
     content = seal.sealed_cluster_key
     if len(content) < 1 + _NONCE_BYTES + _TAG_BYTES or content[:1] != _FORMAT or len(key) != KEY_BYTES:
         raise WrongPassphrase("the cluster key in the backup is not sealed in a known way")
-    nonce, ciphertext = content[1 : 1 + _NONCE_BYTES], content[1 + _NONCE_BYTES :]
+    nonce = content[1 : 1 + _NONCE_BYTES]
+    ciphertext = content[1 + _NONCE_BYTES :]
     try:
         return AESGCM(key).decrypt(nonce, ciphertext, _context(cluster_id))
     except InvalidTag:

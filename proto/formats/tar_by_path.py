@@ -32,7 +32,8 @@ def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes
         header = tarfile.TarInfo(name)
         header.mode = mode_of(info.st_mode)
         header.mtime = max(int(info.st_mtime), 0)
-        header.uid, header.gid = info.st_uid, info.st_gid
+        header.uid = info.st_uid
+        header.gid = info.st_gid
         if stat.S_ISLNK(info.st_mode):
             header.type, header.linkname = tarfile.SYMTYPE, here.readlink().as_posix()
             yield packed_header(header)

@@ -158,7 +158,8 @@ class Packing:
             if len(found) == REGIONS_MAX:
                 self._warn(f"{header.name} has more than {REGIONS_MAX:,} holes; the archive has zeros for the others")
                 end = header.size
-            start, end = start - start % tarfile.BLOCKSIZE, min(end + -end % tarfile.BLOCKSIZE, header.size)
+            start = start - start % tarfile.BLOCKSIZE
+            end = min(end + -end % tarfile.BLOCKSIZE, header.size)
             if start < end:
                 found.append((start, end - start))
         return found

@@ -51,7 +51,8 @@ class _Guest:
         assert self._next is not None
         self._next.cancel()
         self._runner.guest_tick_scheduled = True
-        library, sniffio.thread_local.name = sniffio.thread_local.name, "trio"
+        library = sniffio.thread_local.name
+        sniffio.thread_local.name = "trio"
         try:
             for _ in range(STEPS_AT_ONCE_MAX):
                 pause_s = self._step(self._events(0))

@@ -93,9 +93,11 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     text = text.strip()
     bracketed = re.fullmatch(r"\[([0-9A-Fa-f:.]+)\](?::([0-9]+))?", text)
     if bracketed:
-        host, port = bracketed[1], bracketed[2]
+        host = bracketed[1]
+        port = bracketed[2]
     elif text.count(":") > 1:
-        host, port = text, None  # a bare IPv6 address
+        host = text  # a bare IPv6 address
+        port = None
     else:
         host, separator, rest = text.partition(":")
         port = rest if separator else None

@@ -86,7 +86,8 @@ class Cron:
         found = None
         moment = self.next_after(since_unix_ms)
         while moment is not None and moment <= unix_ms:
-            found, moment = moment, self.next_after(moment)
+            found = moment
+            moment = self.next_after(moment)
         return found
 
     def _matches(self, day: date) -> bool:
@@ -158,7 +159,8 @@ def _values(word: str, name: str, low: int, high: int, names: dict[str, int]) ->
         extent, slash, step_text = part.partition("/")
         step = _number(step_text, name, 1, high, {}) if slash else 1
         if extent == "*":
-            first, last = low, high - (name == "day of the week")
+            first = low
+            last = high - (name == "day of the week")
         else:
             first_text, dash, last_text = extent.partition("-")
             first = _number(first_text, name, low, high, names)

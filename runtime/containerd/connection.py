@@ -248,7 +248,8 @@ class Connection:
             yield
         finally:
             self._note(healthy=False)
-            channel, self._channel = self._channel, None
+            channel = self._channel
+            self._channel = None
             with trio.CancelScope(shield=True):
                 await call(channel.close())
 

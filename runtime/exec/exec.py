@@ -76,7 +76,8 @@ class ProcessSession:
 
     async def close_stdin(self) -> None:
         """Closes standard input. The process sees EOF after the remaining data."""
-        writer, self._writer = self._writer, None
+        writer = self._writer
+        self._writer = None
         if writer is not None:
             writer.close()
             request = api.CloseIORequest(container_id=self._container_id, exec_id=self._id, stdin=True)

@@ -68,7 +68,8 @@ async def run_healthcheck(
             log.debug("a probe is left out: %s", error)
             continue
         except TimedOut:
-            passed, message = False, f"no answer within {check.timeout_ms} ms"
+            passed = False
+            message = f"no answer within {check.timeout_ms} ms"
         except RuntimeFailure as error:
             passed, message = False, str(error)
         state = health_plan.after_probe(check, state, passed, _now_ms())

@@ -97,7 +97,8 @@ def files_of(process_id: int) -> Iterator[ContainerFiles]:
     proc = Path(f"/proc/{process_id}")
     root = os.open(proc / "root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        users, groups = IdMap.of_process(process_id, "uid"), IdMap.of_process(process_id, "gid")
+        users = IdMap.of_process(process_id, "uid")
+        groups = IdMap.of_process(process_id, "gid")
         yield ContainerFiles(root, users, groups, made_up_devices((proc / "mountinfo").read_text(errors="replace")))
     finally:
         os.close(root)

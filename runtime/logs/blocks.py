@@ -37,11 +37,13 @@ class ForwardJoiner:
     def feed(self, records: bytes) -> bytes:
         whole, self._held = _split_unfinished(self._held + records)
         if len(self._held) > HELD_BYTES_MAX:
-            whole, self._held = whole + self._held, b""
+            whole = whole + self._held
+            self._held = b""
         return joined(whole)
 
     def rest(self) -> bytes:
-        held, self._held = self._held, b""
+        held = self._held
+        self._held = b""
         return joined(held)
 
 

@@ -94,7 +94,8 @@ class Prefilter:
         originals = None if shown is records else records.split(b"\n")
         offset = index = misses = 0
         while match := (self._framed if misses > MISSES_MAX else self._quick).search(shown, offset):
-            start, end = shown.rfind(b"\n", 0, match.start()) + 1, shown.find(b"\n", match.start())
+            start = shown.rfind(b"\n", 0, match.start()) + 1
+            end = shown.find(b"\n", match.start())
             if end < 0:
                 return
             if originals is None:

@@ -61,7 +61,8 @@ class LineSplitter:
         """Returns a record for the unterminated last line, if any, at the end of the stream."""
         if not self._rest:
             return b""
-        rest, self._rest = self._rest, b""
+        rest = self._rest
+        self._rest = b""
         return stamp(unix_ns) + b" " + self._tag + b" " + rest + b"\n"
 
 

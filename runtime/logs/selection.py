@@ -65,12 +65,14 @@ class Selection:
             size_bytes -= len(self._waiting.popleft())
             self._close_group()
             self._apart = True
-        ready, self._ready = self._ready, []
+        ready = self._ready
+        self._ready = []
         return ready
 
     def rest(self) -> list[list[LogLine]]:
         self._close_group()
-        ready, self._ready = self._ready, []
+        ready = self._ready
+        self._ready = []
         return ready
 
     def _counts(self) -> bool:

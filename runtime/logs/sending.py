@@ -154,7 +154,8 @@ class _Stream:
         self._stream: trio.abc.Stream | None = None
 
     async def close(self) -> None:
-        stream, self._stream = self._stream, None
+        stream = self._stream
+        self._stream = None
         if stream is not None:
             await trio.aclose_forcefully(stream)
 

@@ -48,7 +48,8 @@ def _architectures(profile: dict[str, Any], architecture: str) -> list[str]:
 
 
 def _applies(rule: dict[str, Any], architecture: str, capabilities: frozenset[str], version: tuple[int, ...]) -> bool:
-    includes, excludes = rule.get("includes") or {}, rule.get("excludes") or {}
+    includes = rule.get("includes") or {}
+    excludes = rule.get("excludes") or {}
     if architecture in (excludes.get("arches") or []) or capabilities & set(excludes.get("caps") or []):
         return False
     if (least := excludes.get("minKernel")) and version >= _version(least):

@@ -191,7 +191,8 @@ class Stage:
 
     def remove(self) -> None:
         """Removes the staged mounts without affecting the container's copies. Blocks, and is idempotent."""
-        owner, self._owner = self._owner, None
+        owner = self._owner
+        self._owner = None
         if owner is not None:
             os.close(owner)
         try:

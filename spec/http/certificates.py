@@ -95,7 +95,8 @@ def check_certificate(hosts: Sequence[str], *contents: bytes) -> None:
 
 def is_in_order(*contents: bytes) -> bool:
     """Returns whether hosts older than 0.6.0, which do not reorder PEM blocks, can serve these files."""
-    given, ordered = chain_and_key(*contents), chain_and_key(bundle_in(*contents).pem)
+    given = chain_and_key(*contents)
+    ordered = chain_and_key(bundle_in(*contents).pem)
     if re.search(r"^[ \t]|----- +\S", "".join(given), re.MULTILINE):
         return False
     try:

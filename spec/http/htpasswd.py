@@ -14,7 +14,8 @@ from spec.encodings import decoded
 
 SHA1 = "{SHA}"
 PLAIN = "{PLAIN}"
-BCRYPT_COST_MAX, ROUNDS_MAX = 15, 1_000_000  # each takes about two seconds
+BCRYPT_COST_MAX = 15  # takes about two seconds
+ROUNDS_MAX = 1_000_000  # takes about two seconds
 _C = "[./0-9A-Za-z]"
 _B64 = "[+/0-9A-Za-z]"
 _ROUNDS = r"(?:rounds=(?P<rounds>[1-9][0-9]{3,8})\$)?"

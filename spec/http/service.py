@@ -17,7 +17,8 @@ from spec.table import Field, Part, Parts, Table
 
 ROUTES_MAX = 1_000  # of one service
 CLUSTER_ROUTES_MAX = 10_000  # counted once for each host name
-HTTP_PORT, HTTPS_PORT = 80, 443
+HTTP_PORT = 80
+HTTPS_PORT = 443
 INGRESS_PORTS = (("tcp", HTTP_PORT), ("tcp", HTTPS_PORT), ("udp", HTTPS_PORT))
 INGRESS_LABEL = "ingress"  # a node label; with "false", the node serves no routes and gets none of their keys
 WEB_PAGE_APP = "(fairway)"  # owns the route to Fairway's web page; not a valid name for a real app

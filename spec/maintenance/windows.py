@@ -62,7 +62,8 @@ def _weekdays(text: str) -> frozenset[int]:
     found: set[int] = set()
     for part in text.split(","):
         first, dash, last = part.partition("-")
-        begin, end = _weekday(first), _weekday(last if dash else first)
+        begin = _weekday(first)
+        end = _weekday(last if dash else first)
         found.update((begin + step) % 7 for step in range((end - begin) % 7 + 1))
     return frozenset(found)
 
@@ -111,7 +112,8 @@ class Calendar:
 
     def blacked_out(self, start_unix_ms: int, end_unix_ms: int) -> bool:
         """Returns whether the interval overlaps a blackout date."""
-        first, last = self._local(start_unix_ms).date(), self._local(end_unix_ms - 1).date()
+        first = self._local(start_unix_ms).date()
+        last = self._local(end_unix_ms - 1).date()
         return any(begin <= last and first <= end for begin, end in self._blackouts)
 
     def text(self, unix_ms: int) -> str:

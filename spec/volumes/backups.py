@@ -19,7 +19,12 @@ from spec.volumes.backup_recipes import RECIPES
 from spec.volumes.storage import DRIVERS, STORAGE, DriverCapability, driver_of
 
 # Kinds of snapshots in a repository.
-LIVE, SNAPSHOT, STOPPED, DUMP, STATE, IMAGE = "live", "snapshot", "stopped", "dump", "state", "image"
+LIVE = "live"
+SNAPSHOT = "snapshot"
+STOPPED = "stopped"
+DUMP = "dump"
+STATE = "state"
+IMAGE = "image"
 FILES = "files"  # a volume's files that are backed up alongside its dump
 KIND_LABELS = {
     LIVE: "live copy",

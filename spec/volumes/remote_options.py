@@ -27,7 +27,8 @@ FLAGS = {
     "strictatime": 0x1000000,
     "lazytime": 0x2000000,
 }
-SHARE_OPTIONS, FOLDER_OPTION = ("unc", "path", "target"), "prefixpath"  # of SMB; Linux ignores or refuses them
+SHARE_OPTIONS = ("unc", "path", "target")  # of SMB; Linux ignores or refuses them
+FOLDER_OPTION = "prefixpath"  # likewise
 # Each clears an earlier flag.
 _OPPOSITES = {
     "exec": "noexec",

@@ -14,8 +14,15 @@ from spec.kinds import Choice, Duration, Integer, Size, Text, TextList, one_of
 from spec.problems import Diagnostics, KeyPath, Problem
 from spec.table import Field, Table
 
-LOCAL, IMAGE, MEMORY, BLOCK, SHARED, CSI = "local", "image", "memory", "block", "shared", "csi"
-EXT4, XFS, BTRFS = "ext4", "xfs", "btrfs"
+LOCAL = "local"
+IMAGE = "image"
+MEMORY = "memory"
+BLOCK = "block"
+SHARED = "shared"
+CSI = "csi"
+EXT4 = "ext4"
+XFS = "xfs"
+BTRFS = "btrfs"
 IMAGE_BYTES_MIN = {EXT4: 16 << 20, XFS: 300 << 20, BTRFS: 256 << 20}
 DEFAULT_POOL = "default"
 INTERVAL_MS_DEFAULT = 60_000

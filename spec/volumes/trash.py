@@ -17,7 +17,8 @@ from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 DAY_MS = 86_400_000
 KEPT_DAYS = 7
 NEVER_UNIX_MS = 1 << 52
-REMOVAL_CHARACTERS, PART_CHARACTERS = 8, 6  # of an entry's id, before and after its dash
+REMOVAL_CHARACTERS = 8  # of an entry's id, before its dash
+PART_CHARACTERS = 6  # after its dash
 
 
 class Eviction(enum.IntEnum):

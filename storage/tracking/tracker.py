@@ -149,7 +149,8 @@ class Session:
             tracker.poll()
             if self not in tracker.unsent:
                 raise StorageFailure(marks.LOST)
-            blocks, tracker.unsent[self] = tracker.unsent[self], Blocks()
+            blocks = tracker.unsent[self]
+            tracker.unsent[self] = Blocks()
             return None if not blocks and tracker.trace.is_complete() else blocks.encode()
 
     def sync(self) -> None:

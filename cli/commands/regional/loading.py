@@ -30,7 +30,8 @@ def load(options: argparse.Namespace) -> int:
     with contextlib.ExitStack() as stack:
         file = stack.enter_context(opened(options.file))
         if not file.seekable():
-            pipe, file = file, stack.enter_context(tempfile.TemporaryFile())
+            pipe = file
+            file = stack.enter_context(tempfile.TemporaryFile())
             try:
                 shutil.copyfileobj(pipe, file)
             except OSError as error:

@@ -45,7 +45,8 @@ class CopyLocation:
 
 
 def cp(options: argparse.Namespace) -> int:
-    source, destination = CopyLocation.read(options.source), CopyLocation.read(options.destination)
+    source = CopyLocation.read(options.source)
+    destination = CopyLocation.read(options.destination)
     if bool(source.task) == bool(destination.task):
         message = "one of SOURCE and DESTINATION must be TASK:PATH, and the other a path here or -"
         raise CommandFailed("cp", message, EXIT_USAGE)

@@ -96,7 +96,8 @@ def _of_routes(
         with route.strictly():
             if namespace != next(iter(routes))[0]:
                 raise route["metadata"].refusal("has another namespace than the first route; use an app for each")
-            spec, age = route["spec"], route["metadata"]["creationTimestamp"].text("~")  # without one, the newest
+            spec = route["spec"]
+            age = route["metadata"]["creationTimestamp"].text("~")  # without one, the newest
             places = list(_attachments(spec, namespace, gateways, tls))
             for rule in spec["rules"].elements() or [spec.empty()]:
                 with rule.strictly():

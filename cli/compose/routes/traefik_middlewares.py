@@ -106,7 +106,8 @@ def _replacing(options: Labels) -> tuple[Source, Keys]:
 
 
 def _redirect_regex(options: Labels, context: Context) -> Keys:
-    (regex, rule), permanent = _replacing(options), options.take("permanent").flag()
+    (regex, rule) = _replacing(options)
+    permanent = options.take("permanent").flag()
     if sees_path_only(regex.text()):
         regex.warn("has no effect, as in Traefik, which matches it against the whole URL")
         return {}

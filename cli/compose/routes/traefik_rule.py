@@ -11,7 +11,9 @@ from cli.compose.routes.traefik_hosts import hosts_of
 from proto.http_pb2 import Route
 from spec.http.service import ANY_HOST
 
-CHARACTERS_MAX, ALTERNATIVES_MAX, DEPTH_MAX = 8192, 256, 16
+CHARACTERS_MAX = 8192
+ALTERNATIVES_MAX = 256
+DEPTH_MAX = 16
 _TOKEN = re.compile(r'`[^`]*`|"[^"\\]*"|\w+|&&|\|\||\S')
 _SINGLE = {"host": "host", "method": "method", "path": "exact_path", "pathprefix": "path", "pathregexp": "path_pattern"}
 _Alternatives = list[list[tuple[str, str, str]]]  # each has conditions: (key, name, value)

@@ -68,7 +68,8 @@ class _CallAudit:
         self._acted = False
         self._in_changes: list[str] = []  # ids of records that were planned, and may have been committed
         self._too_large: AuditRecord | None = None  # a record that did not fit into its transaction
-        request_id, leading = getattr(self._request, "request_id", ""), call.leadership.current
+        request_id = getattr(self._request, "request_id", "")
+        leading = call.leadership.current
         self._is_repeat = leading is not None and leading.writer.has_committed(request_id)
         if call.method.rule.verb is not Verb.VIEW and self._request is not None:
             self._describe()  # before the handler changes the request
@@ -96,20 +97,24 @@ class _CallAudit:
         return builder.create(record)
 
     async def record_action(self, call: Call, subjects: Sequence[Any]) -> None:
-        self._call, self._acted = call, True
+        self._call = call
+        self._acted = True
         if is_dry_run(self._request):
             return
-        record, is_admin = self._record(), call.access.rights.is_admin
+        record = self._record()
+        is_admin = call.access.rights.is_admin
         describe_objects(record, subjects, call.method.rule.scope)
         if not await self._recorder.store(record, ADMIN_WAIT_S_MAX if is_admin else WAIT_S_MAX) and not is_admin:
-            record.outcome, record.reason = AuditRecord.OUTCOME_FAILED, NOT_STORED
+            record.outcome = AuditRecord.OUTCOME_FAILED
+            record.reason = NOT_STORED
             raise Refused(f"{NOT_STORED}, so only admins may do this for now; try again", Kind.UNAVAILABLE)
 
     async def ended(self) -> None:
         """Records a successful call. A method that may change something leaves a record even if it wrote nothing."""
         done = self._acted or self._in_changes or self._is_repeat or is_dry_run(self._request)
         if self._too_large is not None or (self._call.method.rule.mutates and not done):
-            record, self._too_large = self._too_large or self._record(), None
+            record = self._too_large or self._record()
+            self._too_large = None
             await self._recorder.store(record, ADMIN_WAIT_S_MAX)
 
     async def record_refusal(self, refused: Refused) -> None:
@@ -135,7 +140,8 @@ class _CallAudit:
 
     def _is_failure(self) -> bool:
         """Returns whether the call failed before it did anything, and would otherwise have left a record."""
-        rule, table = self._call.method.rule, self._call.member.store.table(AuditRecord)
+        rule = self._call.method.rule
+        table = self._call.member.store.table(AuditRecord)
         matters = (rule.mutates or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
         return matters and not self._acted and not any(each in table for each in self._in_changes)
 
@@ -146,8 +152,10 @@ class _CallAudit:
         return self._described
 
     def _record(self) -> AuditRecord:
-        call, described = self._call, self._described or self._describe()
-        store, caller = call.member.store, call.caller
+        call = self._call
+        described = self._described or self._describe()
+        store = call.member.store
+        caller = call.caller
         asked = caller.tenant or call.named_tenant or described.details.get("app.tenant", "")
         actor, tenant = record_owner(store, caller, call.method.rule, asked)
         record = new_record(actor, described.action, caller.origin or call.node_name(call.identity.node_id), tenant)

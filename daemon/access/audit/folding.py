@@ -22,7 +22,8 @@ class Folding:
 
     def folds(self, record: AuditRecord) -> bool:
         """Adds the record to a summary, or returns False if it must be stored by itself."""
-        key, budget = _key(record), (record.actor, record.outcome)
+        key = _key(record)
+        budget = (record.actor, record.outcome)
         if self._stored[key] >= REPEATS_MAX:
             self._fold(record, record.origin)
         elif record.outcome != AuditRecord.OUTCOME_ALLOWED and self._stored[budget] >= REFUSALS_MAX:
@@ -47,5 +48,6 @@ class Folding:
 
 def _key(record: AuditRecord) -> bytes:
     timeless = deepcopy(record)
-    timeless.meta.id, timeless.unix_ms = "", 0
+    timeless.meta.id = ""
+    timeless.unix_ms = 0
     return timeless.SerializeToString(deterministic=True)

@@ -76,7 +76,8 @@ class AuditIndex:
     def _follow(self, batch: ChangeBatch) -> None:
         if batch.resync:
             held = self.store.table(AuditRecord).held()
-            self.entries, self.size_bytes = [], 0
+            self.entries = []
+            self.size_bytes = 0
             self._append(AuditRecord.FromString(each) if isinstance(each, bytes) else each for each in held)
             self._revision = self.store.revision
         elif batch.revision > self._revision:
@@ -96,6 +97,8 @@ class AuditIndex:
 
 
 def _entry(record: AuditRecord) -> Entry:
-    meta, allowed = record.meta, record.outcome == AuditRecord.OUTCOME_ALLOWED
-    tenant, actor = sys.intern(meta.tenant), sys.intern(record.actor)
+    meta = record.meta
+    allowed = record.outcome == AuditRecord.OUTCOME_ALLOWED
+    tenant = sys.intern(meta.tenant)
+    actor = sys.intern(record.actor)
     return Entry(meta.version, record.unix_ms, meta.id, record.ByteSize(), tenant, allowed, actor)

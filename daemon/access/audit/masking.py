@@ -51,7 +51,8 @@ def safe_text(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
 def safe_command(command: Sequence[str]) -> list[str]:
     program = command[0].rpartition("/")[2] if command else ""
     kept: list[str] = []
-    room_bytes, before = COMMAND_BYTES_MAX, ""
+    room_bytes = COMMAND_BYTES_MAX
+    before = ""
     for argument in command:
         if room_bytes <= 0 or len(kept) >= ARGUMENTS_MAX:
             return [*kept, CUT]

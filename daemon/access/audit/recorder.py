@@ -45,7 +45,9 @@ def is_recording(store: Store) -> bool:
 
 def new_record(actor: str, action: str, origin: str, tenant: str = "") -> AuditRecord:
     record = AuditRecord(unix_ms=clock.unix_ms(), actor=safe_text(actor), action=action, origin=origin)
-    record.meta.id, record.meta.tenant, record.outcome = new_id(), tenant, AuditRecord.OUTCOME_ALLOWED
+    record.meta.id = new_id()
+    record.meta.tenant = tenant
+    record.outcome = AuditRecord.OUTCOME_ALLOWED
     return record
 
 

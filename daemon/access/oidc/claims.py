@@ -46,7 +46,9 @@ PLATFORMS = {
 
 def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> None:
     """Validates the claims by OpenID Connect Core, section 3.1.3.7. Raises Refused (DENIED)."""
-    issuer, subject, audiences = claims.get("iss"), claims.get("sub"), values_of(claims, "aud")
+    issuer = claims.get("iss")
+    subject = claims.get("sub")
+    audiences = values_of(claims, "aud")
     if not isinstance(issuer, str) or issuer.rstrip("/") != provider.issuer:
         raise _denied(f"was issued by {shown(issuer)}, not by {provider.issuer}")
     if provider.audience not in audiences or isinstance(claims["aud"], dict):
@@ -55,7 +57,8 @@ def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> N
         raise _denied(f"was issued to the client {shown(claims['azp'])}, not to {provider.audience!r}")
     if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARACTERS_MAX or not subject.isprintable():
         raise _denied("has no usable subject")
-    expires, begins = _time(claims, "exp", None), max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
+    expires = _time(claims, "exp", None)
+    begins = max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
     if now_unix_s >= expires + CLOCK_SKEW_S_MAX:
         raise _denied(f"expired {now_unix_s - expires:.0f} s ago by the leader's clock")
     if now_unix_s < begins - CLOCK_SKEW_S_MAX:
@@ -122,7 +125,8 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
 
 def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
     """Returns a CI job's attributes, keyed by the field names of a rule; a value is empty if the job has none."""
-    ref, ref_type = _text(claims, "ref"), _text(claims, "ref_type")
+    ref = _text(claims, "ref")
+    ref_type = _text(claims, "ref_type")
     if provider.kind == OidcProvider.KIND_GITLAB:
         ref = _text(claims, "ref_path") or {"branch": "refs/heads/", "tag": "refs/tags/"}.get(ref_type, "refs/?/") + ref
     return {

@@ -64,7 +64,8 @@ class OidcExchange:
         self._issuers: dict[str, Issuer] = {}  # by provider id
 
     async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
-        key, voter = requested_key(request), self._voter
+        key = requested_key(request)
+        voter = self._voter
         provider = (await voter.current_store()).table(OidcProvider).unique("name", request.oidc.provider)
         if provider is None:
             raise _stale_link()
@@ -74,7 +75,8 @@ class OidcExchange:
             step = envelopes.open(OidcStep, request.oidc.envelope)
         except ValueError:
             raise _stale_link() from None
-        answer, reply = ExchangeReply(), attempt.reply
+        answer = ExchangeReply()
+        reply = attempt.reply
         try:
             if (account := await self._take(attempt, step)) is not None:
                 answer.credential.CopyFrom(credential(voter.store, voter.identity, account, key, clock.unix_ms()))
@@ -100,7 +102,8 @@ class OidcExchange:
 
     async def _take(self, attempt: _Attempt, step: OidcStep) -> Account | None:
         """Runs one step of a login, and returns the account that gets a certificate, if any."""
-        issuer, name = attempt.issuer, step.WhichOneof("step")
+        issuer = attempt.issuer
+        name = step.WhichOneof("step")
         if name is None or (name == "pipeline_token") != (issuer.provider.kind in PLATFORMS):
             raise Refused(f"provider {issuer.provider.meta.name} does not take this kind of login")
         if name == "pipeline_token":
@@ -137,7 +140,8 @@ class OidcExchange:
         return account
 
     async def _refresh(self, attempt: _Attempt, session: OidcSession) -> Account:
-        token, account = attempt.refresh_token(session), self._voter.store.get(Account, session.account_id)
+        token = attempt.refresh_token(session)
+        account = self._voter.store.get(Account, session.account_id)
         if account is None:
             raise Refused("the account of this login was removed", Kind.DENIED)
         attempt.actor = actor_of(account)

@@ -133,7 +133,9 @@ class Issuer:
         return values_of((await self._discovered()).configuration, name)
 
     async def _post(self, endpoint: str, form: Mapping[str, str]) -> Mapping[str, Any]:
-        url, client, secret = await self._endpoint(endpoint), self.provider.audience, self._client_secret
+        url = await self._endpoint(endpoint)
+        client = self.provider.audience
+        secret = self._client_secret
         form = {**form, "client_id": client}
         ways = [(form, "")]
         if secret:  # providers list both ways, and then take only the one that the client was registered with
@@ -182,7 +184,8 @@ class Issuer:
             if due and now_s - self._failed_s >= REFETCH_S_MIN:
                 self._missed_s = now_s if key_missed else self._missed_s
                 try:
-                    self._known, self._failure = await self._fetch(), None
+                    self._known = await self._fetch()
+                    self._failure = None
                 except Refused as refused:
                     self._failure, self._failed_s = refused, trio.current_time()
         if known := self._within(STALE_S_MAX):

@@ -48,7 +48,8 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
     for account in known:
         if account.revoked_unix_ms:
             raise revoked(actor_of(account))
-    all_rules, is_person = rules_of(store, provider), provider.kind == OidcProvider.KIND_LOGIN
+    all_rules = rules_of(store, provider)
+    is_person = provider.kind == OidcProvider.KIND_LOGIN
     rules = matching_rules(provider, all_rules, claims)
     ids = {rule.meta.id for rule in rules}
     before = next((each for each in known if each.oidc == identity and (is_person or rule_ids(each) == ids)), None)
@@ -58,7 +59,8 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
         return Refused(mismatch(provider, all_rules, claims), Kind.DENIED)
     if len(rules) > GRANTS_MAX:
         raise Refused(f"{len(rules)} rules match; an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
-    grants, ends_unix_ms = list(map(_grant, rules)), draft.now_unix_ms + provider.valid_ms
+    grants = list(map(_grant, rules))
+    ends_unix_ms = draft.now_unix_ms + provider.valid_ms
     if before is None:
         kind = Account.KIND_LOGIN if is_person else Account.KIND_PIPELINE
         check_account_limit(store, kind)

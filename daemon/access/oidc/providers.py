@@ -21,9 +21,13 @@ from proto.rules.addresses import is_loopback
 from raft.store import Store
 from spec.webhooks import address_problem
 
-PROVIDERS_MAX, RULES_MAX = 20, 1000
-PROVIDER_BYTES_MAX, RULE_BYTES_MAX = 64 << 10, 4 << 10
-VALID_MS_MIN, VALID_MS_DEFAULT, VALID_MS_MAX = 300_000, 3_600_000, 86_400_000
+PROVIDERS_MAX = 20
+RULES_MAX = 1000
+PROVIDER_BYTES_MAX = 64 << 10
+RULE_BYTES_MAX = 4 << 10
+VALID_MS_MIN = 300_000
+VALID_MS_DEFAULT = 3_600_000
+VALID_MS_MAX = 86_400_000
 LOGIN_FIELDS = ("sealed_client_secret", "scopes", "groups_claim", "name_claim")
 CHANGEABLE = ("audience", "ca_pem", "valid_ms", "sealed_session_key", *LOGIN_FIELDS)
 _PROVIDER_NAME = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,18}[a-z0-9])?")  # it becomes part of accounts' names
@@ -47,7 +51,8 @@ def rules_of(store: Store, provider: OidcProvider) -> list[OidcRule]:
 def url_problem(url: str) -> str:
     try:
         parts = urlsplit(url)
-        host, _ = parts.hostname or "", parts.port
+        host = parts.hostname or ""
+        _ = parts.port
     except ValueError:
         return "is not a URL"
     if not host or not url.isascii() or not url.isprintable() or " " in url or "@" in parts.netloc:

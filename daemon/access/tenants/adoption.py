@@ -36,8 +36,10 @@ from spec.volumes.storage import DEFAULT_POOL, reservations
 
 def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     """Adds grants to `tenant` in place, and yields messages about what changes for it."""
-    name, owned = tenant.meta.name, TenantObjects(store, tenant.meta.name)
-    services, volumes = owned.all(objects.Service), owned.all(objects.Volume)
+    name = tenant.meta.name
+    owned = TenantObjects(store, tenant.meta.name)
+    services = owned.all(objects.Service)
+    volumes = owned.all(objects.Volume)
     specs = [service.spec for service in services]
     routes = [route for spec in specs for route in spec.http.routes]
     hosts = sorted({host for route in routes for host in hosts_of(route)}, key=lambda host: (len(host), host))
@@ -83,11 +85,9 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission]:
     """Returns admin-only permissions that preserve the host access that the tenant's services would lose when it
     becomes isolated or, for a tenant that is not isolated, when the cluster becomes strict."""
-    owned, permissions, nodes = (
-        TenantObjects(store, tenant.meta.name),
-        permissions_of(store),
-        list(store.table(objects.Node)),
-    )
+    owned = TenantObjects(store, tenant.meta.name)
+    permissions = permissions_of(store)
+    nodes = list(store.table(objects.Node))
     running = [(each.app, each.meta.name, each.spec) for each in owned.all(objects.Service)]
     running += [(each.app, each.service, spec_of(each)) for each in owned.all(objects.Task) if alive(each)]
     requests: dict[tuple[Requester, HostAccess], None] = {}

@@ -49,7 +49,8 @@ def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant)
 
 
 def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
-    name, quota = tenant.meta.name, tenant.quota
+    name = tenant.meta.name
+    quota = tenant.quota
     for issuer in tenant.issuers:
         if issuer != CLUSTER_ISSUER and store.table(Issuer).unique("name", issuer) is None:
             yield f"there is no issuer {issuer} yet; `fairway issuer ls` lists them"

@@ -61,7 +61,8 @@ NAMES_SHOWN_MAX = 10
 def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> SetTenantReply:
     """Creates an isolated tenant, or isolates an existing one, which the reply calls adoption."""
     store = draft.store
-    name, table = request.name, store.table(objects.Tenant)
+    name = request.name
+    table = store.table(objects.Tenant)
     if problem := app_name_problem(name):
         raise Refused(f"{name[:64]!r} cannot be the name of a tenant: {problem}")
     if name == DEFAULT_TENANT:
@@ -92,7 +93,8 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
         adopt_images(draft, name)
         if kept := permissions_to_keep(store, after):
             for each in kept:
-                each.actor, each.since_unix_ms = actor, draft.now_unix_ms
+                each.actor = actor
+                each.since_unix_ms = draft.now_unix_ms
             set_permissions(draft, [*permissions_of(store), *kept])
             adoption.append(
                 f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
@@ -145,7 +147,8 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
     if unknown := set(request.clear) - {field.target for field in SETTINGS.fields}:
         raise Refused(f"a tenant has no setting {min(unknown)[:64]!r}")
     for field in SETTINGS.fields:
-        (message, name), (given, _) = message_and_field(tenant, field), message_and_field(request.set, field)
+        (message, name) = message_and_field(tenant, field)
+        (given, _) = message_and_field(request.set, field)
         if field.target in request.clear and (message is tenant or tenant.HasField("quota")):
             message.ClearField(name)
         if isinstance(field.kind, TextList):
@@ -166,7 +169,8 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
 
 def _entries(field: Field, tenant: objects.Tenant) -> list[str]:
     """Returns the entries of a list field in canonical form, whichever client sent them."""
-    parsed, findings = objects.Tenant(), Diagnostics()
+    parsed = objects.Tenant()
+    findings = Diagnostics()
     field.kind.fill(list(getattr(tenant, field.target)), parsed, field.target, KeyPath(findings)[field.key])
     if findings.problems:
         raise Refused("; ".join(map(str, findings.problems)))
@@ -199,7 +203,8 @@ def _validate_and_build_reply(
 
 def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[TenantView]:
     """Returns the view of the named tenant or, without a name, of every tenant visible in `store`."""
-    tenants, strictness = [find_tenant(store, name)] if name else store.table(objects.Tenant), Strictness(store)
+    tenants = [find_tenant(store, name)] if name else store.table(objects.Tenant)
+    strictness = Strictness(store)
     if without_usage:
         return [TenantView(tenant=each) for each in sorted(tenants, key=tenant_of)]
     owned = TenantObjects(store, name)
@@ -232,7 +237,8 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
         reply.removed.extend([f"{what}: {count}"] if count else [])
 
     for volume in map(draft.edit, owned.all(objects.Volume)):  # its trash stays until it expires, for admins only
-        volume.meta.tenant, volume.trash.foreign = DEFAULT_TENANT, True
+        volume.meta.tenant = DEFAULT_TENANT
+        volume.trash.foreign = True
         volume.settings.ClearField("backup")
         volume.settings.ClearField("backup_status")
     for kind in (each for each in KINDS if each.owner is Owner.TENANT and each.message is not objects.Volume):

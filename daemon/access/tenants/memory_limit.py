@@ -18,7 +18,9 @@ def limit_memory(store: Store, tenant: objects.Tenant, cleared: Container[str], 
     `cleared` names the settings that the admin has chosen, even as `none`. A tenant that has services gets no
     default, since their next deploy could run out of memory.
     """
-    name, quota, notes = tenant.meta.name, tenant.quota, []
+    name = tenant.meta.name
+    quota = tenant.quota
+    notes = []
     if not has_services and any(cluster.strict for cluster in store.table(objects.Cluster)):
         chosen = []
         if not quota.HasField("memory_limit_bytes") and "quota.memory_limit_bytes" not in cleared:

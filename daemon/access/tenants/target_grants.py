@@ -62,7 +62,8 @@ def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
     if names := sorted(name_in_cluster(each) for each in volumes if tenant_of(each) == tenant):
         if len(names) > NAMES_SHOWN_MAX:
             names[NAMES_SHOWN_MAX:] = [f"{len(names) - NAMES_SHOWN_MAX} more volumes"]
-        listed, hint = names_text(names, "volumes", len(names)), grant_hint(tenant, "backup-target", target)
+        listed = names_text(names, "volumes", len(names))
+        hint = grant_hint(tenant, "backup-target", target)
         yield f"backups and restores of {listed} will fail without the target {target}; {hint}"
 
 

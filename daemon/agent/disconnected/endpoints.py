@@ -55,9 +55,13 @@ class EndpointMonitor:
         ready_here: ReadyHere,
         changed: Callable[[], None],
     ) -> None:
-        self._view, self._node_id, self._contact = view, node_id, contact
-        self._peers, self._sockets = peers, sockets
-        self._ready_here, self._changed = ready_here, changed
+        self._view = view
+        self._node_id = node_id
+        self._contact = contact
+        self._peers = peers
+        self._sockets = sockets
+        self._ready_here = ready_here
+        self._changed = changed
         self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; for the rest, the leader's state applies
         self._misses: Counter[str] = Counter()
         self._asked_s: dict[str, float] = {}
@@ -102,7 +106,8 @@ class EndpointMonitor:
 
     async def _probe_while_leaderless(self) -> None:
         while True:
-            began_s, alone = trio.current_time(), self._contact.alone
+            began_s = trio.current_time()
+            alone = self._contact.alone
             endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
             if not self._has_booted():  # after a boot, hosts that were down may have come up too
                 endpoints = (endpoint for endpoint in endpoints if not endpoint.suspended)

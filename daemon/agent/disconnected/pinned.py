@@ -41,7 +41,8 @@ def obstacle(task: Task, view: HostView) -> str:
         return "another host may have its primary role or floating address"
     if task.shares_with:
         return "it shares namespaces with another task"
-    names, ids = named_volumes(spec), volume_ids(task, view)
+    names = named_volumes(spec)
+    ids = volume_ids(task, view)
     for name in names:
         volume = view.volume(ids.get(name, ""))
         if volume is None or _can_leave(volume):

@@ -48,7 +48,8 @@ def restart_after(task: objects.Task, end: objects.TaskStatus, attempt: int, now
     """Returns the restart that the task's policy calls for after this end, if any. Pure."""
     over = deepcopy(task)
     over.status.CopyFrom(end)
-    over.attempt, over.status.finished_unix_ms = attempt, now_unix_ms
+    over.attempt = attempt
+    over.status.finished_unix_ms = now_unix_ms
     return next_restart(over, now_unix_ms)
 
 

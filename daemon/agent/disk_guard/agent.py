@@ -53,12 +53,17 @@ class DiskGuard:
         runners: Callable[[], Mapping[str, TaskRunner] | None],
         reports: Reports,
     ) -> None:
-        self._meter, self._finder, self._view, self._node_id = meter, places, view, node_id
-        self._runners, self._reports = runners, reports
+        self._meter = meter
+        self._finder = places
+        self._view = view
+        self._node_id = node_id
+        self._runners = runners
+        self._reports = reports
         self._calls = DiskCalls()
         self._systems: dict[int, FileSystem] = {}  # by device
         self._devices: dict[Path, int] = {}  # by root
-        self._located_s, self._unlocated = -math.inf, False
+        self._located_s = -math.inf
+        self._unlocated = False
         self._places: dict[Location, LocationInfo] = {}
         self._versions: list[int] = []
         self._changed = trio.Event()
@@ -107,8 +112,10 @@ class DiskGuard:
         if roots.keys() == self._devices.keys() and trio.current_time() < self._located_s + LOCATE_INTERVAL_S:
             return
         self._located_s = trio.current_time()
-        before, devices = self._systems, self._devices
-        self._systems, self._devices = {}, {}
+        before = self._systems
+        devices = self._devices
+        self._systems = {}
+        self._devices = {}
         for root, keeps_ballast in roots.items():
             if (found := await self._calls.ask(root, partial(self._meter.locate, root))) is None:
                 continue
@@ -131,7 +138,8 @@ class DiskGuard:
     async def _inspect(
         self, system: FileSystem, places: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
     ) -> None:
-        now_s, (step, _) = trio.current_time(), self._step(system)
+        now_s = trio.current_time()
+        (step, _) = self._step(system)
 
         def measure() -> tuple[DiskUsage, Snapshot | None]:
             usage = system.usage()
@@ -155,7 +163,8 @@ class DiskGuard:
         """Returns the change in usage that triggers a full measurement, and the time until which that step applies."""
         if system.usage_at_scan_start is None:
             return Amount(), math.inf
-        step, now_s = pressure.step(system.usage_at_scan_start), trio.current_time()
+        step = pressure.step(system.usage_at_scan_start)
+        now_s = trio.current_time()
         refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
         quota_s = system.scan_start_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
         if now_s >= refresh_s:

@@ -54,7 +54,9 @@ class FileSystem:
         """Measures for one time slice: the new locations, or `everything`, plus unfinished scans. Locations take
         turns, so that one with millions of files does not starve the others. Raises OSError."""
         if everything:
-            self.usage_at_scan_start, self.scan_start_s, self.cost_s = self.usage(), now_s, 0.0
+            self.usage_at_scan_start = self.usage()
+            self.scan_start_s = now_s
+            self.cost_s = 0.0
         for location in self._scans.keys() - locations.keys():
             self._scans.pop(location).close()
         self._sizes = {location: size for location, size in self._sizes.items() if location in locations}
@@ -87,7 +89,8 @@ class FileSystem:
 
     def ballast_is_due(self, usage: DiskUsage) -> bool:
         """Returns whether the ballast should be released or allocated now. Does not block."""
-        size_bytes, counts_inodes = _ballast_bytes(usage), usage.size.inodes > 0
+        size_bytes = _ballast_bytes(usage)
+        counts_inodes = usage.size.inodes > 0
         if self._ballast is not None:
             return usage.free.bytes < size_bytes // 4 or (counts_inodes and usage.free.inodes < BALLAST_FILES)
         has_inodes = not counts_inodes or usage.free.inodes > 16 * BALLAST_FILES

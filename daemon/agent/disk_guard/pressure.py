@@ -67,7 +67,8 @@ def with_snapshot(
     empty. Growth does not count while no task can write there, as during a restore."""
     if not history:
         return [new]
-    known, bases = history[-1].sizes, {}
+    known = history[-1].sizes
+    bases = {}
     for place, size in new.sizes.items():
         owned = places[place]
         if not owned.writers and size != history[0].sizes.get(place):
@@ -115,7 +116,8 @@ def _margin(usage: DiskUsage, resource: int, rate: float) -> float:
 
 def _culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo], resource: int) -> Iterator[Verdict]:
     now = history[-1]
-    free, rate = now.usage.free[resource], 0.0
+    free = now.usage.free[resource]
+    rate = 0.0
     for start in reversed(history[:-1]):
         taken = now.usage.used[resource] - start.usage.used[resource]
         rate = max(rate, taken / max(now.at_s - start.at_s, POLL_S_MIN))

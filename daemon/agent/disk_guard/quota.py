@@ -50,7 +50,8 @@ class QuotaEnforcer:
         used = bytes_by_tenant(sizes, places)
         excess = Counter({tenant: used[tenant] - allowed for tenant, allowed in room.items()})
         by_task: dict[str, Counter[Location]] = {}
-        before, self._allowed = self._allowed, {}
+        before = self._allowed
+        self._allowed = {}
         for place, size in sizes.items():
             owned = places[place]
             allowed = before.get(place, 0 if owned.began_empty else size.bytes)

@@ -50,7 +50,9 @@ class StoredVolumes:
         keys = None if self._position is None else view.changed_since(self._position, "volume")
         self._position = view.position
         if keys is None:
-            self._volumes, self._ids, self._by_tenant = {}, {}, {}
+            self._volumes = {}
+            self._ids = {}
+            self._by_tenant = {}
             keys = [key for key, _ in view.items_of("volume")]
         for volume_id in (key.removeprefix("volume/") for key in keys):
             if (before := self._volumes.pop(volume_id, None)) is not None:

@@ -30,7 +30,10 @@ CONTAINERD_S_MAX = 0.5  # a writable layer that it does not name in time is aske
 
 class WriteLocations:
     def __init__(self, config: Config, view: HostView, runtime: Runtime, volumes: LocalVolumes) -> None:
-        self._config, self._view, self._runtime, self._volumes = config, view, runtime, volumes
+        self._config = config
+        self._view = view
+        self._runtime = runtime
+        self._volumes = volumes
         self._stored = StoredVolumes(config.storage, view)
         self._began_unix_ms = clock.unix_ms()
         self._containerd: Path | None = None
@@ -48,7 +51,8 @@ class WriteLocations:
 
     async def find(self, tasks: Iterable[objects.Task]) -> dict[Location, LocationInfo]:
         """Returns all write locations, given the `tasks` that may have processes here."""
-        tasks, self.is_complete = list(tasks), False
+        tasks = list(tasks)
+        self.is_complete = False
         with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
             await self._ask_containerd(tasks)
         found = self._stored.locations(tasks)
@@ -77,7 +81,8 @@ class WriteLocations:
         self.is_complete = complete
 
     def _of_task(self, task: objects.Task) -> Iterator[tuple[Location, LocationInfo]]:
-        task_id, config = task.meta.id, self._config
+        task_id = task.meta.id
+        config = self._config
         is_new = not 0 < task.status.started_unix_ms < self._began_unix_ms
 
         def owned(root: Path | None, path: Path | None, name: str = "", began_empty: bool = is_new) -> LocationInfo:

@@ -109,7 +109,8 @@ class FloatingAgent:
 
     async def _renew_without_leader(self, failsafe: Failsafe) -> bool:
         """Renews or yields leases while acknowledgements are overdue, and returns whether one may have changed."""
-        started_s, timeout_s = trio.current_time(), self._lease_s * ASKING_SHARE
+        started_s = trio.current_time()
+        timeout_s = self._lease_s * ASKING_SHARE
         overdue_s = started_s - self._lease_s * OVERDUE_SHARE
         if not self._renewed_s or (self._acknowledged_s is not None and self._acknowledged_s > overdue_s):
             self._connected_rounds = 0
@@ -136,7 +137,8 @@ class FloatingAgent:
 
     async def _hold(self) -> list[str]:
         """Applies the leases to the kernel, and returns the newly added addresses."""
-        own, before = self._view.node(self._node_id), self._kernel.held
+        own = self._view.node(self._node_id)
+        before = self._kernel.held
         self._assigned = self._own_addresses() if own is not None else []
         self._follow_leader()
         only_voter = bool(self._assigned) and [each.meta.id for each in self._view.nodes if each.voter] == [

@@ -98,7 +98,8 @@ class GarbageCollector:
         """Collects until cancelled."""
         await trio.to_thread.run_sync(self._load)
         next_full_s = saved_s = trio.current_time()
-        next_round_s, backoff = next_full_s + FIRST_ROUND_S, Backoff(NO_PROGRESS_WAIT_S, NO_PROGRESS_WAIT_S_MAX)
+        next_round_s = next_full_s + FIRST_ROUND_S
+        backoff = Backoff(NO_PROGRESS_WAIT_S, NO_PROGRESS_WAIT_S_MAX)
         while True:
             steady = False
             try:
@@ -180,7 +181,8 @@ class GarbageCollector:
         return reply
 
     def _need(self) -> Need:
-        view, own = self._view, self._node_id
+        view = self._view
+        own = self._node_id
         nodes = self._hosts_up()
         digests = {image.manifest_digest for image in view.images}
         spare = {digest for digest in digests if items_plan.others_that_keep(view.images, nodes, digest, own)}

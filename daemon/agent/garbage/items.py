@@ -19,7 +19,8 @@ UPLOAD_KEPT_MS = 6 * 3_600_000  # an archive that was being loaded when the daem
 DAY_MS = 86_400_000
 UNCHANGED_KEPT_MS = DAY_MS  # sooner where the disk fills
 UNSURE = "the leader has not yet said what is needed"
-LOOSE, CONTAINERS = "loose", "containers"  # ids
+LOOSE = "loose"  # an item's id
+CONTAINERS = "containers"  # an item's id
 
 
 @dataclass(frozen=True)
@@ -98,7 +99,9 @@ def volume_items(
     found = []
     for volume, folder in volumes:
         parts = {f"volume/{volume.id}": folder.size_bytes}
-        since, keep_ms, by_itself = folder.changed_unix_ms, None, False
+        since = folder.changed_unix_ms
+        keep_ms = None
+        by_itself = False
         name = f"{volume.app}/{volume.name}" if volume.name else f"anonymous, of task {volume.task_id}"
         held = "" if sure else UNSURE
         if volume.id in trashed:
@@ -108,7 +111,8 @@ def volume_items(
         elif volume.id in known:
             held = "named volumes stay until `fairway volume rm`"
         elif volume.id in unchanged:
-            keep_ms, by_itself = UNCHANGED_KEPT_MS, True
+            keep_ms = UNCHANGED_KEPT_MS
+            by_itself = True
         found.append(
             Item(
                 "volume",

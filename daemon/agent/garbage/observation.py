@@ -66,10 +66,13 @@ class Observer:
         """Raises RuntimeFailure, OSError, StorageFailure."""
         config = self._config
         images = await self.image_folders()
-        logs, volumes, state = config.logs.folder, config.storage.volumes_folder, config.host.state_folder
+        logs = config.logs.folder
+        volumes = config.storage.volumes_folder
+        state = config.host.state_folder
         found: list[Item] = []
         if images:
-            space, device = await self._runtime.spaces.look(), await trio.to_thread.run_sync(_device, images[0])
+            space = await self._runtime.spaces.look()
+            device = await trio.to_thread.run_sync(_device, images[0])
             found += items_plan.image_items(
                 space, device, need.digests, need.spare, need.unused_unix_ms, need.sure, need.images
             )
@@ -143,7 +146,8 @@ def _folders(parent: Path, counted: _Count) -> list[Folder]:
         return []
     found = []
     for entry in entries:
-        size_bytes, changed_s = 0, 0.0
+        size_bytes = 0
+        changed_s = 0.0
         for status in _within(Path(entry.path), counted):
             size_bytes += status.st_blocks * 512
             changed_s = max(changed_s, status.st_mtime)

@@ -92,7 +92,8 @@ class ImageAgent:
 
     def follow_tasks(self) -> None:
         """Recomputes which images to prefetch, after a change of the view."""
-        before, cluster = self._prefetch_digests, self._view.cluster
+        before = self._prefetch_digests
+        cluster = self._view.cluster
         on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
         if on_demand and not keeps_all_images(self._view.node(self._node_id)):
             self._prefetch_digests = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
@@ -150,7 +151,8 @@ class ImageAgent:
 
     def _report_new_names(self) -> None:
         """Repeats the report if content that was already here has been loaded again, and lists only that host."""
-        known, self._names = self._names, {(each.meta.id, each.manifest_digest) for each in self._view.images}
+        known = self._names
+        self._names = {(each.meta.id, each.manifest_digest) for each in self._view.images}
         new = (each for each in self._view.images if (each.meta.id, each.manifest_digest) not in known)
         if any(each.manifest_digest in self._held and self._node_id not in each.node_ids for each in new):
             self._reports.images(self._held, again=True)
@@ -187,7 +189,8 @@ class ImageAgent:
             raise as_refusal(error) from error
 
     async def _remove_unknown(self) -> None:
-        nodes, own = self._view.nodes, self._node_id
+        nodes = self._view.nodes
+        own = self._node_id
         kept = (image for image in self._view.images if not project_file_access.kept_by_others(image, nodes, own))
         wanted = {image.manifest_digest for image in kept} | self.needed()
         held = await self._images.list()

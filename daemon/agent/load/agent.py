@@ -107,7 +107,8 @@ class LoadAgent:
         """Returns the loads, and the CPU seconds that measuring took."""
         began_s = clock.thread_cpu_s()
         loads = []
-        before, self._cpu = self._cpu, {}
+        before = self._cpu
+        self._cpu = {}
         for task in tasks:
             now_s = clock.monotonic_s()
             connections = self._inside.socket_count(task.process_id)
@@ -132,6 +133,7 @@ def _measure_more(task: _MeasuredTask, groups: Groups, inside: InsideTasks, load
     if task.scale.connections:
         try:
             with inside.sockets_blocking(task.process_id) as sockets:
-                load.clients, load.clients_known = sockets.client_count(), True
+                load.clients = sockets.client_count()
+                load.clients_known = True
         except (NetworkError, OSError):
             pass  # it has ended, or the kernel does not tell

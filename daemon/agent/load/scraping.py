@@ -95,7 +95,8 @@ class Scraper:
     def _store(
         self, page: _Page, metrics: Sequence[objects.ScrapedMetric], values: Sequence[float | None], problem: str
     ) -> None:
-        now_s, task_id = trio.current_time(), page.source.task_id
+        now_s = trio.current_time()
+        task_id = page.source.task_id
         for metric, value in zip(metrics, values, strict=True):
             key = metric_key(metric)
             known = ScrapedValue(metric=key, problem=problem)
@@ -110,7 +111,8 @@ class Scraper:
                 if before is not None and value >= before[1] and now_s > before[0]:  # less: the counter was reset
                     known.known, known.value = True, (value - before[1]) / (now_s - before[0])
             elif value is not None:
-                known.known, known.value = True, value
+                known.known = True
+                known.value = value
             self._values.setdefault(task_id, {})[key] = known
 
 

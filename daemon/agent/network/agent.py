@@ -48,7 +48,8 @@ class NetworkAgent:
         self._applied_revision = 0
         self._applied = Signal()
         self._wake = trio.Event()
-        self._running, self._stopped = trio.CancelScope(), trio.Event()
+        self._running = trio.CancelScope()
+        self._stopped = trio.Event()
 
     def changed(self) -> None:
         """Signals a change of the view that may affect the network."""
@@ -116,7 +117,8 @@ class NetworkAgent:
             return
         unreadable = self._desired.faults(self._view)
         await self._network.apply(desired, retry)
-        of_firewall, of_names = {**self._network.firewall_faults, **unreadable}, self._network.name_faults
+        of_firewall = {**self._network.firewall_faults, **unreadable}
+        of_names = self._network.name_faults
         self._reports.faults(FIREWALL, of_firewall)
         self._reports.faults(DNS, of_names)
         self._retries.passed(started_s, trio.current_time(), has_faults=bool(of_firewall or of_names))

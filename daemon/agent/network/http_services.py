@@ -29,8 +29,10 @@ class HttpServices:
         self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
 
     def follow(self, view: HostView) -> None:
-        told, self._position = view.changed_since(self._position, "frontend"), view.position
-        version, self._cluster_version = self._cluster_version, view.version("cluster")
+        told = view.changed_since(self._position, "frontend")
+        self._position = view.position
+        version = self._cluster_version
+        self._cluster_version = view.version("cluster")
         if told is None or version != self._cluster_version or any(self._concerns(key, view) for key in told):
             every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
             apps = self._apps = {(each.tenant, each.app) for each in every if _uses_proxy(each)}
@@ -90,9 +92,12 @@ class _EndpointsByService:
         self._lists: dict[str, list[Endpoint]] = {}  # of those that did not change
 
     def of(self, view: HostView, service_ids: Iterable[str]) -> dict[str, list[Endpoint]]:
-        told, self._position = view.changed_since(self._position, "endpoint"), view.position
+        told = view.changed_since(self._position, "endpoint")
+        self._position = view.position
         if told is None:
-            self._service_of, self._items, self._lists = {}, {}, {}
+            self._service_of = {}
+            self._items = {}
+            self._lists = {}
             told = [key for key, _ in view.items_of("endpoint")]
         for key in told:
             if (service_id := self._service_of.pop(key, None)) is not None:

@@ -37,9 +37,14 @@ class RegionCalls:
     def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
         """Updates the values from the view. `services` must include all exported services."""
         exported = [each for each in services if each.HasField("export")]
-        node, cluster = view.node(self._node_id), view.cluster
+        node = view.node(self._node_id)
+        cluster = view.cluster
         if node is None or cluster is None or not (exported or view.count("import")):
-            self.regions, self.crossings, self.fallbacks, self.offers, self._basis = None, [], {}, [], None
+            self.regions = None
+            self.crossings = []
+            self.fallbacks = {}
+            self.offers = []
+            self._basis = None
             self.boundary.reset()
             return
         here: dict[str, list[str]] = {}
@@ -56,7 +61,9 @@ class RegionCalls:
         self._basis = basis
         self._reach.follow(view)
         self._follow_peers(view)
-        self.crossings, self.fallbacks, self.offers = [], {}, []
+        self.crossings = []
+        self.fallbacks = {}
+        self.offers = []
         for caller, addresses in callers:
             self.boundary.run(caller.service_id, self._add_calls, caller, addresses, exported)
         peers = sorted((item.region for _, item in view.items_of("region")), key=lambda each: each.name)
@@ -80,7 +87,8 @@ class RegionCalls:
             self._remotes = versions, sorted(found, key=lambda pair: _distance(pair[0]))
 
     def _add_calls(self, caller: Frontend, addresses: tuple[str, ...], exported: Sequence[Frontend]) -> None:
-        source, reach = self._reach.values.frontend(caller), self._reach
+        source = self._reach.values.frontend(caller)
+        reach = self._reach
         allowed = [
             Remote(peer, target, port.number)
             for peer, target in self._remotes[1]
@@ -120,6 +128,7 @@ def _distance(peer: PeerRegion) -> tuple[bool, int, str]:
 
 
 def _is_failover_for(remote: Remote, target: Frontend, port: int) -> bool:
-    other, regions = remote.target, target.export.regions
+    other = remote.target
+    regions = target.export.regions
     same = (other.tenant, other.app, other.service, remote.port) == (target.tenant, target.app, target.service, port)
     return same and (not regions or other.region in regions)

@@ -37,7 +37,8 @@ class Suspensions:
 
     def apply(self, endpoints: KeyedCollection[Endpoint], now_s: float) -> KeyedCollection[Endpoint]:
         """Returns the endpoints, with the suspended ones refused or dropped as far as their time has come."""
-        changed, removed = [], []
+        changed = []
+        removed = []
         for before, after in self._told.advance(endpoints):
             if after is not None:
                 self._follow(before, after, now_s)
@@ -46,7 +47,8 @@ class Suspensions:
                 self._suspensions.pop(before.task_id, None)
                 removed.append(before)
         if not self._suspensions:
-            self._shown, self.due_s = endpoints, math.inf
+            self._shown = endpoints
+            self.due_s = math.inf
             return endpoints
         if self.due_s <= now_s:
             self.due_s = math.inf

@@ -39,7 +39,8 @@ logger = logging.getLogger(__name__)
 FIND_WAIT_S = 1.0  # before other hosts are asked
 FIND_CALL_RETRIES = 8  # the deadline of a call, in longest pauses between tries
 RETRY_S_MIN = 0.05
-RETRY_S_USUAL, RETRY_S_MAX = 1.0, 8.0  # the longest pause in a small cluster, and in any
+RETRY_S_USUAL = 1.0  # the longest pause in a small cluster
+RETRY_S_MAX = 8.0  # the longest pause in any cluster
 RETRIES_PER_SECOND = 10  # of all hosts together
 RETRY_HEARTBEATS_MAX = 2  # in a large cluster
 CONNECT_HEARTBEATS_MAX = 6  # in a large cluster
@@ -187,7 +188,8 @@ class LeaderConnection:
         """Returns a random delay, since all hosts lose their leader at once. After silence it is short: hosts notice
         that at different times, and have little time left."""
         if self._lengthened_ms and (failures or not self._fell_silent):
-            least_s, most_s = RETRY_S_MIN, self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
+            least_s = RETRY_S_MIN
+            most_s = self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
             most_s = delay_after(failures + 1, RETRY_S_MIN, self._retry_s_max)
             least_s = most_s / 2
@@ -289,7 +291,9 @@ class LeaderConnection:
         session.silence.deadline = session.heard_s + self._silence_s_max
         session.heard_again.cancel()
         self._search.forget()
-        self.connected, self.error, self.is_copy = True, "", False
+        self.connected = True
+        self.error = ""
+        self.is_copy = False
 
     async def _watch_silence(self, session: _Session, leader: Leader) -> None:
         """Ends the session if the leader is silent and there is a reason to try again."""
@@ -298,7 +302,8 @@ class LeaderConnection:
                 await trio.sleep_forever()
             if trio.current_time() < session.heard_s + self._silence_s_max:
                 continue
-            self.connected, self.error = False, SILENT
+            self.connected = False
+            self.error = SILENT
             with trio.CancelScope() as session.heard_again:
                 if not session.datagrams.is_blocked:  # else nothing could tell that the stream is stuck
                     with trio.move_on_after(PATIENCE_S_MAX):
@@ -342,11 +347,13 @@ class LeaderConnection:
     async def _send(self, session: _Session, scope: trio.CancelScope) -> None:
         report = self._host.first_report()
         report.heartbeat_ms = self._lengthened_ms
-        address, heartbeat = report.address, HostReport()
+        address = report.address
+        heartbeat = HostReport()
         while True:
             try:
                 if report != heartbeat:
-                    session.changes_sequence, session.committed = session.sequence + 1, trio.Event()
+                    session.changes_sequence = session.sequence + 1
+                    session.committed = trio.Event()
                     heartbeat = HostReport(network_revision=report.network_revision, heartbeat_ms=report.heartbeat_ms)
                     await self._write(session, report)
                 elif not await self._send_datagram(session) and not session.heartbeat_sequence:
@@ -372,14 +379,16 @@ class LeaderConnection:
 
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
         """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
-        now_s, beat_s = trio.current_time(), ticker.next_tick(self._heartbeat_s)
+        now_s = trio.current_time()
+        beat_s = ticker.next_tick(self._heartbeat_s)
         with trio.move_on_at(now_s + self._heartbeat_s) as session.shortened:
             await session.committed.wait()
             session.shortened.deadline = beat_s
             await self._host.wait_report()
             await trio.sleep_until(now_s + REPORT_INTERVAL_S_MIN)
         if session.committed.is_set():
-            report, self._lengthened_ms = self._host.next_report(), session.told_heartbeat_ms
+            report = self._host.next_report()
+            self._lengthened_ms = session.told_heartbeat_ms
         else:
             report = HostReport(network_revision=heartbeat.network_revision)
         report.heartbeat_ms = self._lengthened_ms

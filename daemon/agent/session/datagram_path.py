@@ -12,7 +12,8 @@ from proto.process.backoff import Backoff
 WAIT_HEARTBEATS = 0.25  # for an answer that is on time
 GAP_HEARTBEATS_MAX = 2  # between two answers of a slow leader
 SLOW_HEARTBEATS = 30  # for which the leader counts as slow after a late answer
-PAUSE_S_MIN, PAUSE_S_MAX = 4.0, 120.0  # between tries while datagrams are dropped
+PAUSE_S_MIN = 4.0  # between tries while datagrams are dropped
+PAUSE_S_MAX = 120.0
 
 
 class DatagramPath:

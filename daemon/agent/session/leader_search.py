@@ -46,7 +46,8 @@ class LeaderSearch:
 
     async def ask_in_turn(self, candidates: list[Leader], wait_s: float, former: Leader | None) -> Leader | None:
         """Asks in random order, so that each voter gets its share of the hosts. The `former` leader comes last."""
-        best, others = candidates[:VOTERS_MAX], candidates[VOTERS_MAX:]
+        best = candidates[:VOTERS_MAX]
+        others = candidates[VOTERS_MAX:]
         random.shuffle(best)
         best.sort(key=lambda each: each == former)
         for candidate in best + random.sample(others, min(len(others), 1)):

@@ -40,7 +40,9 @@ class RemoteTransport:
     """Connects to a leader on another host. `stream` is a call of Host.Session."""
 
     def __init__(self, stream: Any, datagrams: ProbeSocket, address: str) -> None:
-        self._stream, self._datagrams, self._address = stream, datagrams, address
+        self._stream = stream
+        self._datagrams = datagrams
+        self._address = address
 
     async def run(self) -> None:
         try:
@@ -65,7 +67,8 @@ class LocalTransport:
     def __init__(
         self, serve: Callable[[Receive, Send], Awaitable[None]], answer: Callable[[bytes], bytes | None]
     ) -> None:
-        self._serve, self._answer = serve, answer
+        self._serve = serve
+        self._answer = answer
         self._reports_in, self._reports_out = trio.open_memory_channel[HostReport](1)
         self._instructions_in, self._instructions_out = trio.open_memory_channel[HostInstruction](1)
         self._refusal: Refused | None = None

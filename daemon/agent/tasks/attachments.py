@@ -60,7 +60,8 @@ class Attachments:
         """Tells a waiting client why the task could not start."""
         attachment = self._tasks.get(task_id)
         if attachment is not None:
-            attachment.problem, attachment.exit_code = problem, exit_code
+            attachment.problem = problem
+            attachment.exit_code = exit_code
             attachment.over.set()
 
     def forget(self, task_id: str) -> None:

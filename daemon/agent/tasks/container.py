@@ -146,7 +146,8 @@ class ContainerHost:
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
-        shipped, opened = await self._project_files.prepare(task, progress), await self._open_volumes(task, progress)
+        shipped = await self._project_files.prepare(task, progress)
+        opened = await self._open_volumes(task, progress)
         progress("setting up its network and mounts")
         request = with_volumes(await self._request(task, shipped, opened), opened)
         if task.spec.container.init_tasks:
@@ -185,7 +186,8 @@ class ContainerHost:
             spec if owner is task else expand_templates(owner, self._view).spec.container
         )  # DNS follows the network
         hostname = host_name(around, owner)
-        names, gateway = "", LOOPBACK
+        names = ""
+        gateway = LOOPBACK
         if owner.spec.networks:
             gateway = GATEWAY_ADDRESS
             names = self._network.resolv_conf(
@@ -344,7 +346,8 @@ class ContainerHost:
             return excuses.observe(task, self._view, self._network, has_new_volume, listeners.all_silent)
 
         find_excuse = excuses.Excuses(circumstances, known.ready or known.health in SEEN_READY).after_check
-        probes, way = task.spec.container.probes, self._way_into(task, pid)
+        probes = task.spec.container.probes
+        way = self._way_into(task, pid)
         async with trio.open_nursery() as nursery:
             await nursery.start(listeners.follow)
             if check is None and not task.spec.container.HasField("probes"):

@@ -115,7 +115,9 @@ def spec_of(container: objects.ContainerSpec, init: objects.InitTask) -> objects
     if init.HasField("command"):
         spec.command.CopyFrom(init.command)
     if init.image:  # the user and the working directory apply only to the main container's image
-        spec.image, spec.user, spec.working_dir = init.image, "", ""
+        spec.image = init.image
+        spec.user = ""
+        spec.working_dir = ""
     spec.user = init.user or spec.user
     spec.working_dir = init.working_dir or spec.working_dir
     spec.environment.update(init.environment)

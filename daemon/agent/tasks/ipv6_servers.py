@@ -45,7 +45,8 @@ class Ipv6Servers:
         """Adapts a running task to such servers as they appear."""
         ordered_at: int | None = None  # the network's `mend_count`
         while True:
-            changed, mend_count = self._network.ipv6_needs_changed.next, self._network.mend_count
+            changed = self._network.ipv6_needs_changed.next
+            mend_count = self._network.mend_count
             if ordered_at != mend_count and await self._order_families(task):
                 ordered_at = mend_count
             if task.runs_nginx:

@@ -17,9 +17,12 @@ from net.tasks.sockets import TaskSockets
 from proto.objects_pb2 import Task
 from proto.process import ticker
 
-POLL_S_MIN, POLL_S_MAX = 0.02, 0.5
-STARTING_S, STARTING_POLL_S = 15.0, 1.0
-SETTLED_AFTER_S, SETTLED_POLL_S = 120.0, 60.0
+POLL_S_MIN = 0.02
+POLL_S_MAX = 0.5
+STARTING_S = 15.0
+STARTING_POLL_S = 1.0
+SETTLED_AFTER_S = 120.0
+SETTLED_POLL_S = 60.0
 POLL_GROWTH = 1.5
 
 Report = Callable[[Readiness], None]
@@ -100,7 +103,8 @@ class Listeners:
         before = self._ports, self._listens
         with contextlib.suppress(NetworkError, OSError):
             if self._sockets and self._task.spec.networks and (ports := self._sockets.ip_versions()):
-                versions, listens = ports.values(), self._ports.listens or any(each.endswith("/tcp") for each in ports)
+                versions = ports.values()
+                listens = self._ports.listens or any(each.endswith("/tcp") for each in ports)
                 ipv4_only = all(each == {4} for each in versions)
                 self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only, listens=listens)
                 self._listens = True

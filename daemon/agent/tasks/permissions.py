@@ -57,7 +57,8 @@ class HostGuard:
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
         """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
-        spec, cluster = task.spec.container, self._view.cluster
+        spec = task.spec.container
+        cluster = self._view.cluster
         if cluster is None or not cluster.rehearsal:
             return spec
         if (receiver := receiver_of(spec.logging)) is not None and receiver.host:

@@ -15,7 +15,8 @@ from proto.process.signals import Signal
 
 logger = logging.getLogger(__name__)
 
-BACK_OFF_S_MIN, BACK_OFF_S_MAX = 2.0, 30.0
+BACK_OFF_S_MIN = 2.0
+BACK_OFF_S_MAX = 30.0
 EFFECT_S_MAX = 30.0  # from the command's success until the primary probe fails
 WITHDRAWAL_S_MAX = 3.0
 NO_EFFECT = f"it has succeeded, but the task still passes the primary probe after {EFFECT_S_MAX:.0f} s"
@@ -37,7 +38,9 @@ class TaskRole:
     def __init__(
         self, host: RoleHost, wait_withdrawn: Callable[[], Awaitable[None]], note_problem: Callable[[str], None]
     ) -> None:
-        self._host, self._wait_withdrawn, self._note_problem = host, wait_withdrawn, note_problem
+        self._host = host
+        self._wait_withdrawn = wait_withdrawn
+        self._note_problem = note_problem
         self._primary = self._asked = False
         self._demoted = False  # it has lost the role, and its clients are not reset yet
         self._changed = Signal()

@@ -171,7 +171,8 @@ class TaskRunner:
 
     def _report_if_misjudged(self) -> None:
         """Reports again if the cluster marked the running task as lost or not ready while this host was away."""
-        absence, judged = self.task.absence, self.task.status
+        absence = self.task.absence
+        judged = self.task.status
         lost = absence.resumable and not absence.reported.state
         doubted = judged.state == objects.TASK_STATE_RUNNING and not judged.ready and self.status.ready
         if (lost or doubted) and self._container is Container.RUNNING:
@@ -206,7 +207,8 @@ class TaskRunner:
         """Ends the task as if by itself, or returns False if it is not running. `grace_ms` 0 uses the service's."""
         if self.status.state != objects.TASK_STATE_RUNNING or self._container is not Container.RUNNING:
             return False
-        self._ended_by_operator, self._grace_ms = True, grace_ms
+        self._ended_by_operator = True
+        self._grace_ms = grace_ms
         self._wake.set()
         return True
 
@@ -319,19 +321,24 @@ class TaskRunner:
                 if self.status.state == objects.TASK_STATE_LOST:
                     self._note_fence_kill()
                 await self._host.clean_up(self.task, keeps_layer=bool(self.status.written))
-                self._container, self._observed, self._cleaned = Container.ABSENT, None, True
+                self._container = Container.ABSENT
+                self._observed = None
+                self._cleaned = True
 
     async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
         if self._may_restart:
             end = deepcopy(self.status)
             end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
-            self.status.ready, self.status.pid, self.status.end_unseen = False, 0, False
+            self.status.ready = False
+            self.status.pid = 0
+            self.status.end_unseen = False
             self.status.primary = False
             self._progress(message)
             self._restart = await self._restart_after(end)
             if self._restart is not None:
                 logger.warning("task %s is restarted without a leader: %s", self.task.meta.name, message)
-                self._attempt, self._failing = self._restart.attempt, ""
+                self._attempt = self._restart.attempt
+                self._failing = ""
                 self._progress(self._restart.message)
                 return
             self.status.end_unseen = end.end_unseen
@@ -349,7 +356,8 @@ class TaskRunner:
             self.status.ClearField("written")
         self.status.up_unix_ms = 0
         await self._host.reset(self.task, keeps_layer=bool(self.status.written))
-        self._container, self._observed = Container.ABSENT, None
+        self._container = Container.ABSENT
+        self._observed = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_unwanted, nursery.cancel_scope)
             await trio.sleep(max(self._restart.not_before_unix_ms - self._now_unix_ms(), 0) / 1000)
@@ -358,15 +366,21 @@ class TaskRunner:
             nursery.cancel_scope.cancel()
         if not self._may_restart:
             return
-        self._container, self._restart, self._was_ready, self._withdrawn = Container.ABSENT, None, False, False
+        self._container = Container.ABSENT
+        self._restart = None
+        self._was_ready = False
+        self._withdrawn = False
         status = self.status
-        status.exit_code, status.out_of_memory, status.health = 0, False, NO_HEALTH
+        status.exit_code = 0
+        status.out_of_memory = False
+        status.health = NO_HEALTH
         status.host_restarts += 1
         await self._start()
 
     async def _start(self) -> None:
         failure: Exception | None = None
-        pid, progress = 0, StartProgress(self._progress)
+        pid = 0
+        progress = StartProgress(self._progress)
         with trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._cancel_when_unwanted, scope)
@@ -454,8 +468,10 @@ class TaskRunner:
             assert now.ports is not None
             self.status.silent_ports[:] = sorted(now.ports.silent)
             self.status.untried_ports[:] = sorted(now.ports.untried)
-            self.status.spared, self.status.starting = now.spared, now.starting
-            self.status.ipv6_only, self.status.ipv4_only = now.ports.ipv6_only, now.ports.ipv4_only
+            self.status.spared = now.spared
+            self.status.starting = now.starting
+            self.status.ipv6_only = now.ports.ipv6_only
+            self.status.ipv4_only = now.ports.ipv4_only
             self.status.listens = now.ports.listens
             self.status.ready = now.ready
             self.status.health = now.health
@@ -507,29 +523,34 @@ class TaskRunner:
         self.status.out_of_memory = out_of_memory
         asked = self._desired == objects.DESIRED_STATE_STOPPED
         if self._failing:
-            state, message = objects.TASK_STATE_FAILED, self._failing
+            state = objects.TASK_STATE_FAILED
+            message = self._failing
         elif asked:
-            state, message = objects.TASK_STATE_EXITED, self.task.desired_message or "stopped"
+            state = objects.TASK_STATE_EXITED
+            message = self.task.desired_message or "stopped"
         elif self._ended_by_operator:
             self.status.stopped_by_operator = True
-            state, message = objects.TASK_STATE_EXITED, STOPPED_BY_OPERATOR
+            state = objects.TASK_STATE_EXITED
+            message = STOPPED_BY_OPERATOR
         elif out_of_memory:
-            state, message = objects.TASK_STATE_FAILED, "out of memory: it used more than its memory limit"
+            state = objects.TASK_STATE_FAILED
+            message = "out of memory: it used more than its memory limit"
         elif code == EXIT_CODE_UNKNOWN and self._observed and not self._observed.finished_unix_ms:
             self.status.end_unseen = True
-            state, message = (
-                objects.TASK_STATE_FAILED,
-                "it ended while its host or containerd was down: its exit code is unknown",
-            )
+            state = objects.TASK_STATE_FAILED
+            message = "it ended while its host or containerd was down: its exit code is unknown"
         elif code == 0:
-            state, message = objects.TASK_STATE_EXITED, "exit code 0"
+            state = objects.TASK_STATE_EXITED
+            message = "exit code 0"
         else:
-            state, message = objects.TASK_STATE_FAILED, f"exit code {code}"
+            state = objects.TASK_STATE_FAILED
+            message = f"exit code {code}"
         return state, "; ".join(filter(None, [message, losses]))
 
     def _end(self, state: objects.TaskState.ValueType, message: str) -> None:
         if self._stopped_for_disk:
-            state, message = objects.TASK_STATE_FAILED, stop_message(self.task, self.status.disk_stop)
+            state = objects.TASK_STATE_FAILED
+            message = stop_message(self.task, self.status.disk_stop)
             if self.status.disk_stop.place == DiskStop.PLACE_LAYER:
                 self.status.ClearField("written")
         self.status.ready = self.status.primary = False

@@ -21,7 +21,8 @@ logger = logging.getLogger(__name__)
 START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
 START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
 INTERVAL_S = 20.0
-TIME_SHARE_MAX, PAUSE_S_MAX = 0.01, 600.0  # a large layer is scanned less often
+TIME_SHARE_MAX = 0.01  # a large layer is scanned less often
+PAUSE_S_MAX = 600.0
 
 
 class ScanHost(Protocol):
@@ -58,14 +59,17 @@ class Scans:
 
     async def run(self) -> None:
         """Scans when the leader asks. A service's only task is also polled until it has data."""
-        status, took_s = self._status, 0.0
+        status = self._status
+        took_s = 0.0
         while True:
             if not self._is_asked:
                 polls = may_stay_for_layer(self._task.spec) and status.written != status.WRITTEN_DATA
                 pause_s = min(took_s / TIME_SHARE_MAX, PAUSE_S_MAX) // INTERVAL_S * INTERVAL_S
                 with trio.move_on_at(ticker.next_tick(INTERVAL_S) + pause_s if polls else math.inf):
                     await self._asked.next.wait()
-            asked_unix_ms, before, began_s = self._task.scan_asked_unix_ms, self._places_of_data, trio.current_time()
+            asked_unix_ms = self._task.scan_asked_unix_ms
+            before = self._places_of_data
+            began_s = trio.current_time()
             try:
                 await self.scan()
             except Exception as error:  # it must not end the runner

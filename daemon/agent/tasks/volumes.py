@@ -75,7 +75,8 @@ def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) ->
     """Adds the devices and the fencing number. `opened` is keyed by the task's names for its volumes."""
     if not any(each.volume.HasField("claim") for each in opened.values()):
         return request
-    spec, devices = objects.ContainerSpec(), []
+    spec = objects.ContainerSpec()
+    devices = []
     spec.CopyFrom(request.spec)
     spec.environment[FENCE_VARIABLE] = str(sum(each.volume.claim.number for each in opened.values()))
     for mount in spec.mounts:

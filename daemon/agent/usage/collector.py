@@ -51,7 +51,8 @@ class UsageCollector:
         self._view = view
         self._groups = groups
         self._system = system
-        self._pools, self._disk_calls = pools, DiskCalls()
+        self._pools = pools
+        self._disk_calls = DiskCalls()
         self._volumes = volumes
         self._cpu_s: Mapping[str, float] = {}
         self._ended: set[str] = set()  # tasks whose end was counted: a new session can bring back an older status
@@ -90,7 +91,8 @@ class UsageCollector:
             return self._last_reading
 
     async def _poll(self) -> UsageSample:
-        volumes, disks = await self._volumes(), await self._disks()
+        volumes = await self._volumes()
+        disks = await self._disks()
         running = [task for task in self._view.tasks if task.status.state in _ALIVE]
         wanted = [(task.meta.id, 0 if task.spec.container.host_network else task.status.pid) for task in running]
         host, found, now_s, unix_ms = await trio.to_thread.run_sync(self._read, wanted)
@@ -112,12 +114,14 @@ class UsageCollector:
         return list(found.values())
 
     async def _sample(self) -> UsageSample:
-        now, before = await self._poll(), self.latest
+        now = await self._poll()
+        before = self.latest
         seconds = now.monotonic_s - before.monotonic_s if before is not None else 0.0
         earlier = {each.task_id: each.counters for each in before.tasks} if before is not None else {}
         tasks = []
         for task in now.tasks:
-            age_s, rates = (now.unix_ms - task.started_unix_ms) / 1000, None
+            age_s = (now.unix_ms - task.started_unix_ms) / 1000
+            rates = None
             if task.task_id in earlier and seconds > 0:
                 rates = task_rates(earlier[task.task_id], task.counters, seconds)
             elif age_s <= 2 * INTERVAL_S:
@@ -129,8 +133,10 @@ class UsageCollector:
         known = {task.meta.id for task in self._view.tasks}
         self._oom_kills_seen = {task_id: count for task_id, count in self._oom_kills_seen.items() if task_id in known}
         self._ended &= known
-        oom_kills, restarts = self._oom_kills, self._restarts
-        self._oom_kills, self._restarts = Counter(), Counter()
+        oom_kills = self._oom_kills
+        restarts = self._restarts
+        self._oom_kills = Counter()
+        self._restarts = Counter()
         of_host = host_rates(before.host, now.host, seconds) if before is not None and seconds > 0 else None
         return dataclasses.replace(now, host_rates=of_host, tasks=tasks, oom_kills=oom_kills, restarts=restarts)
 
@@ -158,7 +164,8 @@ class UsageCollector:
 
 def _task_sample(task: objects.Task, counters: Counters) -> TaskSample:
     limit = task.spec.resources.cpu_limit_millis / 1000
-    started_unix_ms, processes_max = task.status.started_unix_ms, max(task.spec.resources.pids_limit or PIDS_DEFAULT, 0)
+    started_unix_ms = task.status.started_unix_ms
+    processes_max = max(task.spec.resources.pids_limit or PIDS_DEFAULT, 0)
     return TaskSample(
         task.meta.id, task.service_id, slot_of(task), started_unix_ms, limit, counters, None, processes_max
     )

@@ -75,7 +75,8 @@ class UsageSample:
 
 
 def task_rates(before: Counters, after: Counters, seconds: float) -> Rates:
-    old, new = before.network or after.network or Traffic(), after.network or Traffic()
+    old = before.network or after.network or Traffic()
+    new = after.network or Traffic()
     amounts = (
         after.cpu_s - before.cpu_s,
         new.received_bytes - old.received_bytes,
@@ -83,7 +84,8 @@ def task_rates(before: Counters, after: Counters, seconds: float) -> Rates:
         after.read_bytes - before.read_bytes,
         after.written_bytes - before.written_bytes,
     )
-    periods, throttled = after.cpu_periods - before.cpu_periods, after.throttled_periods - before.throttled_periods
+    periods = after.cpu_periods - before.cpu_periods
+    throttled = after.throttled_periods - before.throttled_periods
     rates = Rates(*(max(amount, 0) / seconds for amount in amounts))
     return rates._replace(throttled_ratio=throttled / periods) if periods > 0 else rates
 

@@ -64,7 +64,8 @@ class HostVolumes:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        host, seen = self.host, None
+        host = self.host
+        seen = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(host.disks.run, self._wake_all)
             nursery.start_soon(self.renewer.run)
@@ -94,7 +95,8 @@ class HostVolumes:
         self._wanted = {volume.meta.id: volume for volume in known if volume.HasField("claim")}
         self._follow_claims()
         for volume_id in sorted(self._wanted.keys() | host.roles.keys() | host.holds.keys()):
-            role, volume = host.roles.get(volume_id), self._wanted.get(volume_id)
+            role = host.roles.get(volume_id)
+            volume = self._wanted.get(volume_id)
             if role is None:
                 self._begin(nursery, volume_id)
             elif volume is None or self._key(volume) != self._key(role.volume):
@@ -172,7 +174,8 @@ class HostVolumes:
         while True:
             await self.renewer.answered()
             roles = [each for each in self.host.roles.values() if isinstance(each, Primary) and each.id in self._leased]
-            before, known = known, {each.id: (each.leased, each.hold.terms) for each in roles}
+            before = known
+            known = {each.id: (each.leased, each.hold.terms) for each in roles}
             for each in roles:
                 each.limit_operations()
                 if each.waits_for_lease or before.get(each.id) != known[each.id]:

@@ -74,7 +74,8 @@ class AnonymousVolumes:
 
     async def _taken_files(self, task: Task) -> dict[str, str]:
         """Returns the ids of the changed copies that earlier tasks have left of the same project files."""
-        ids, view = {}, self._host.view
+        ids = {}
+        view = self._host.view
         for target, mount in writable_files(task.spec.container.mounts).items():
             volume_id = folder_id(view, self._volumes, task, target)
             digest = (view.volume(volume_id) or Volume()).anonymous.files_digest
@@ -87,7 +88,8 @@ class AnonymousVolumes:
 
     async def keep_changed_files(self, task: Task, up_unix_ms: int) -> bool:
         """Reports the task's copies of single files that have changed since then, and returns whether it has any."""
-        view, has_any = self._host.view, False
+        view = self._host.view
+        has_any = False
         if is_job(task.spec) or (view.cluster or Cluster()).feature_level < LAYER_LEVEL:
             return False
         self._changed_files = {each: to for each, to in self._changed_files.items() if view.volume(each) is None}
@@ -124,7 +126,8 @@ class AnonymousVolumes:
 
     async def unknown(self) -> tuple[list[FoundVolume], bool]:
         """Returns the folders that the leader should store, and whether no other is still in question."""
-        found, is_complete = [], True
+        found = []
+        is_complete = True
         for folder in await self._unknown_folders():
             target = ""
             if (item := self._host.view.item(f"task/{folder.task_id}")) is not None:

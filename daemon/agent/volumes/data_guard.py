@@ -96,7 +96,8 @@ class DataGuard:
     async def folder(self, volume: Volume) -> Path:
         """Returns the data folder of a volume without a claim. Raises Missing or StorageFailure."""
         _check_found(volume)
-        view, volume_id = self._host.view, volume.meta.id
+        view = self._host.view
+        volume_id = volume.meta.id
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
             self._poll_now.set()
             raise replica.missing(self._plain.path(volume_id).parent)
@@ -147,7 +148,8 @@ class DataGuard:
         return {each.meta.id: each for each in volumes if not (each.HasField("claim") or each.removing)}
 
     async def _report_folders(self) -> None:
-        before, reports = self._folders(), self._host.reports
+        before = self._folders()
+        reports = self._host.reports
         there = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
         folders = self._folders()
         self._seen = (self._seen | there) & folders.keys()
@@ -165,7 +167,8 @@ class DataGuard:
         finds = []
         for volume in self._host.view.sought:
             finds.append(find := await self._host.disks.find(volume.meta.id))
-            find.volume_id, find.since_unix_ms = volume.meta.id, volume.search.since_unix_ms
+            find.volume_id = volume.meta.id
+            find.since_unix_ms = volume.search.since_unix_ms
         self._host.reports.finds(finds)
 
     async def _report_unused(self) -> None:

@@ -23,7 +23,8 @@ POLL_INTERVAL_S = 10.0
 
 async def mark_disk_age(pool: Path, view: HostView, reports: Reports) -> None:
     """Runs until cancelled. A host without named volumes writes and reports nothing."""
-    age, due_s = DiskAge(), 0.0
+    age = DiskAge()
+    due_s = 0.0
     while True:
         if trio.current_time() >= due_s and view.has_trash and any(map(is_named, view.volumes)):
             due_s = trio.current_time() + MARK_INTERVAL_S

@@ -37,7 +37,8 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-POLL_INTERVAL_S, POLL_DEFAULT_S = 3.0, 30.0  # the second where the host has only the default pool
+POLL_INTERVAL_S = 3.0
+POLL_DEFAULT_S = 30.0  # if the host has only the default pool
 ANSWER_S_MAX = 30.0
 UNUSED_MAX = 64  # folders that are reported
 _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
@@ -92,7 +93,8 @@ class Disks:
 
     def driver(self, volume: Volume, pool: str) -> Driver:
         """Returns the volume's driver. Raises StorageFailure if this host has no such pool."""
-        place, kind = self.places.get(pool or DEFAULT_POOL), volume.storage.driver
+        place = self.places.get(pool or DEFAULT_POOL)
+        kind = volume.storage.driver
         if place is None:
             raise NotFound(f"its pool {pool} is no longer in the host's fairwayd.toml")
         folder = (self._config.volumes_folder if kind == BLOCK else place.path) / volume.meta.id
@@ -110,7 +112,8 @@ class Disks:
     async def read(self, pool: str, reader: Callable[[Path], T]) -> T | None:
         """Calls `reader` with a pool's folder in a thread. Returns None if the disk fails or hangs."""
         with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
-            path, limiter = self.places[pool].path, self._threads[pool]
+            path = self.places[pool].path
+            limiter = self._threads[pool]
             return await trio.to_thread.run_sync(reader, path, abandon_on_cancel=True, limiter=limiter)
         return None
 
@@ -172,7 +175,8 @@ class Disks:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")
         with trio.move_on_after(ANSWER_S_MAX):
             pool = await self._describe(place)
-        before, self._pools[place.name] = self._pools.get(place.name, Pool()), pool
+        before = self._pools.get(place.name, Pool())
+        self._pools[place.name] = pool
         if before.problem != pool.problem:
             changed()
 

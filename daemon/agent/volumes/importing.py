@@ -58,7 +58,8 @@ class VolumeImports:
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
         """Imports an archive. `receive` returns its bytes, b"" at the end, or None if it broke off. Raises Refused."""
-        reply, unchecked_bytes = messages.ImportVolumeReply(), ROOM_STEP_BYTES
+        reply = messages.ImportVolumeReply()
+        unchecked_bytes = ROOM_STEP_BYTES
 
         async def receive_with_room() -> bytes | None:
             nonlocal unchecked_bytes
@@ -82,7 +83,8 @@ class VolumeImports:
                 done = await unpack_stream(path, receive_with_room, self._threads, before_file)
             except NoSpace as error:
                 raise NoSpace("; ".join([str(error), *self._evicted(target, kept_ids)])) from error
-            reply.files, reply.bytes = done.file_count, done.byte_count
+            reply.files = done.file_count
+            reply.bytes = done.byte_count
             reply.warnings.extend([*done.warnings, *self._evicted(target, kept_ids)])
             if not done.file_count:
                 reply.warnings.append("the archive has no files, so the volume is now empty")

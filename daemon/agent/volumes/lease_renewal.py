@@ -71,7 +71,9 @@ class Renewer:
         self._failed = False  # the last call to the leader
         self._asks_successors = self._stopped = False
         self._thread = thread
-        self._followed, self._answered, self._extended = trio.Event(), trio.Event(), trio.Event()
+        self._followed = trio.Event()
+        self._answered = trio.Event()
+        self._extended = trio.Event()
         self._token = trio.lowlevel.current_trio_token()
         self._channels: dict[tuple[str, str, int, int], tuple[grpc.Channel, float]] = {}  # with the last use
 

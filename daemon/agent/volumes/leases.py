@@ -85,7 +85,9 @@ class LeasePlan:
                 renewal.why_ended = _why_ended(hold, renewal)
             if terms == hold.terms:
                 until_s = max(until_s, hold.until_s or 0)
-            hold.until_s, hold.terms, renewal.granted_s = until_s, terms, sent_s
+            hold.until_s = until_s
+            hold.terms = terms
+            renewal.granted_s = sent_s
 
     def to_ask(self, now_s: float) -> dict[Successor, list[str]]:
         """Starts a round, and returns the successors to ask for a promise, each with its volume ids."""
@@ -106,14 +108,16 @@ class LeasePlan:
     def promised(self, node_id: str, volume_ids: Iterable[str], sent_s: float, now_s: float) -> None:
         """Applies a successor's reply."""
         for volume_id in volume_ids:
-            renewal, hold = self._renewals.get(volume_id), self._holds.get(volume_id)
+            renewal = self._renewals.get(volume_id)
+            hold = self._holds.get(volume_id)
             if renewal is not None and hold is not None and hold.until_s and now_s < hold.until_s:
                 renewal.promised_s[node_id] = max(sent_s, renewal.promised_s.get(node_id, sent_s))
                 _extend(hold, renewal, now_s)
 
     def why_ended(self, volume_id: str, now_s: float) -> str:
         """Explains why the volume's lease last expired, and what to change."""
-        renewal, hold = self._renewals.get(volume_id), self._holds.get(volume_id)
+        renewal = self._renewals.get(volume_id)
+        hold = self._holds.get(volume_id)
         if renewal is None or hold is None:
             return "fairwayd was stopped, or the cluster has given the volume to another host"
         return renewal.why_ended if hold.until_s and now_s < hold.until_s else _why_ended(hold, renewal)
@@ -131,7 +135,8 @@ def _extend(hold: Hold, renewal: _Renewal, now_s: float) -> None:
 
 
 def _why_ended(hold: Hold, renewal: _Renewal) -> str:
-    ended_s, successors = hold.until_s or 0, hold.terms.successors if hold.terms is not None else None
+    ended_s = hold.until_s or 0
+    successors = hold.terms.successors if hold.terms is not None else None
     lease = duration_text(round(renewal.lease_s * 1000))
     if renewal.refused:
         return "the leader has ended the claim, so that another host can take over"

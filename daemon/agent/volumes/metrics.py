@@ -20,7 +20,8 @@ def volume_labels(tenant: str, app: str, name: str) -> dict[str, str]:
 
 
 def volume_metrics(host: VolumeHost) -> Iterator[Family]:
-    lags, sizes = [], []
+    lags = []
+    sizes = []
     for role in host.roles.values():
         if not isinstance(role, Primary):
             continue
@@ -28,7 +29,8 @@ def volume_metrics(host: VolumeHost) -> Iterator[Family]:
         owner = Owner(tenant_of(volume), volume.app)
         labels = volume_labels(*owner, volume.meta.name)
         for copy in retained_copies(volume):
-            node, lag = host.view.node(copy.node_id), lag_ms(copy, clock.unix_ms())
+            node = host.view.node(copy.node_id)
+            lag = lag_ms(copy, clock.unix_ms())
             lag = clock.unix_ms() - volume.meta.created_unix_ms if lag is None else lag
             lags.append(Sample({**labels, "copy": node.meta.name if node else copy.node_id}, lag / 1000, "", owner))
         if volume.size_bytes:

@@ -137,7 +137,8 @@ class Primary(Role):
             await super().run()
 
     async def step(self) -> float:
-        volume, report = self.volume, self.report
+        volume = self.volume
+        report = self.report
         self._forget_tasks()
         if report.released or report.discarded or volume.claim.state == Claim.STATE_EXPIRED:
             return math.inf
@@ -183,7 +184,8 @@ class Primary(Role):
         return [each for each in retained_copies(self.volume) if self.hold.covers(each.node_id)]
 
     async def _serve(self) -> float:
-        volume, report = self.volume, self.report
+        volume = self.volume
+        report = self.report
         if not report.active or report.problem:
             await self._activate()
             if report.released:
@@ -205,7 +207,8 @@ class Primary(Role):
     def _forget_tasks(self) -> None:
         left = [*filter(self.host.has_task, self.hold.tasks)]
         if left != self.hold.tasks:
-            self.hold.tasks, self._due_s = left, 0.0
+            self.hold.tasks = left
+            self._due_s = 0.0
             self.report.failed.pop(self._growth, None)
             self._used_s = trio.current_time()
             self.host.holds.save()
@@ -219,7 +222,9 @@ class Primary(Role):
         return math.inf
 
     async def _activate(self) -> None:
-        volume, report, replica = self.volume, self.report, self.replica
+        volume = self.volume
+        report = self.report
+        replica = self.replica
         await conversion.finish(self)
         record = await replica.record()
         if record.released and record.claim == report.claim and volume.claim.state != Claim.STATE_ACTIVE:
@@ -254,11 +259,14 @@ class Primary(Role):
             self.note_snapshots(here)
         if volume.claim.state == Claim.STATE_GRANTED:
             self._used_s = trio.current_time()
-        report.active, report.problem, report.missing = True, "", False
+        report.active = True
+        report.problem = ""
+        report.missing = False
         self.changed.set()
 
     async def _clone(self) -> None:
-        source, point = self.volume.source.volume_id, self.volume.source.snapshot.id
+        source = self.volume.source.volume_id
+        point = self.volume.source.snapshot.id
         async with keep_mounted(self.host, source) as driver, driver.sending(point, "") as stream:
             await self.replica.receive(CopyHeader(point=point), (bytes(data) async for data in stream), ())
 
@@ -272,7 +280,8 @@ class Primary(Role):
                 self.host.holds.save()
             self._used_s = trio.current_time()
             if self._has_final_point:  # mounting changes the image
-                self._sending.newest, self._dirty = None, True
+                self._sending.newest = None
+                self._dirty = True
             await self.replica.check()
             await driver.mount()
         if not self.leased:
@@ -284,7 +293,9 @@ class Primary(Role):
 
     async def _change(self) -> None:
         """Applies growth, snapshots, a restore or a conversion. Each is tried once, and reported until acknowledged."""
-        volume, report, driver = self.volume, self.report, self.driver
+        volume = self.volume
+        report = self.report
+        driver = self.driver
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
             asked[self._growth] = self._grow
@@ -308,7 +319,8 @@ class Primary(Role):
                     report.done[key] = await change() or ""
                 except (StorageFailure, OSError) as error:
                     report.failed[key] = format_error(error)
-                self._dirty, self._due_s = True, 0.0
+                self._dirty = True
+                self._due_s = 0.0
         if volume.claim.state == Claim.STATE_ACTIVE:
             for results in (report.done, report.failed):
                 for key in {*results} - asked.keys():
@@ -322,17 +334,21 @@ class Primary(Role):
 
     async def _replicate(self) -> float:
         """Takes replication points at half the interval: the other half is for sending them."""
-        volume, sending = self.volume, self._sending
+        volume = self.volume
+        sending = self._sending
         copies = retained_copies(volume) if is_incremental(volume.storage) else []
         if volume.claim.state != Claim.STATE_ACTIVE:
             return math.inf
         sending.follow(self._covered_copies() if copies else ())
         if volume.move.id != self._move_id:
-            self._move_id, self._dirty, self._due_s = volume.move.id, True, 0.0
+            self._move_id = volume.move.id
+            self._dirty = True
+            self._due_s = 0.0
             sending.try_again()
         if not copies:
             if self._used_s and not sending.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
-                sending.newest, self._dirty = None, True
+                sending.newest = None
+                self._dirty = True
                 with contextlib.suppress(NoTracker):  # that is no problem until it has a copy
                     await sending.prune()
             return math.inf
@@ -350,11 +366,13 @@ class Primary(Role):
     async def _mark(self) -> None:
         await self._readable()
         await self._sending.prune()
-        in_use, taken = self._in_use, clock.unix_ms()
+        in_use = self._in_use
+        taken = clock.unix_ms()
         suffix = self.driver.final_suffix if self._ends_unmounted else ""
         name = f"{point_prefix(self.report.claim, taken)}{new_id()[:8]}{suffix}"
         await self.driver.mark(name)
-        self._sending.newest, self._dirty = Point(name, taken, is_final=bool(suffix)), in_use
+        self._sending.newest = Point(name, taken, is_final=bool(suffix))
+        self._dirty = in_use
         self.changed.set()
 
     def _report_copies(self) -> None:
@@ -387,7 +405,8 @@ class Primary(Role):
         return math.inf
 
     async def _release(self) -> float:
-        volume, sending = self.volume, self._sending
+        volume = self.volume
+        sending = self._sending
         if self._has_users:
             return POLL_INTERVAL_S
         if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._delivered:
@@ -415,7 +434,8 @@ class Primary(Role):
 
 async def usable(host: VolumeHost, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
     """Waits until tasks may use the volume. Raises StorageFailure if it has a problem."""
-    began_s, told = trio.current_time(), False
+    began_s = trio.current_time()
+    told = False
     while True:
         role = host.roles.get(volume_id)
         if isinstance(role, Primary) and role.report.problem:

@@ -28,7 +28,8 @@ class RehearsalData:
     """Tracks the data of a rehearsal on this host. `pools` are the folders of the host's pools."""
 
     def __init__(self, view: HostView, pools: Sequence[Path]) -> None:
-        self._view, self._pools = view, pools
+        self._view = view
+        self._pools = pools
         self._recorded: list[str] | None = None  # None: not read yet
 
     async def update(self) -> int:
@@ -37,9 +38,12 @@ class RehearsalData:
             return 0
         if self._recorded is None:
             self._recorded = await trio.to_thread.run_sync(self._read)
-        volume_ids, count, wanted = self._recorded[1:], 0, []
+        volume_ids = self._recorded[1:]
+        count = 0
+        wanted = []
         if self._recorded and self._recorded[0] not in cluster.histories:
-            count, volume_ids = await trio.to_thread.run_sync(self._set_aside, volume_ids), []
+            count = await trio.to_thread.run_sync(self._set_aside, volume_ids)
+            volume_ids = []
         if cluster.rehearsal:
             wanted = [cluster.histories[-1], *sorted({*volume_ids, *(each.meta.id for each in self._view.volumes)})]
         if wanted != self._recorded:

@@ -26,9 +26,12 @@ CHUNKS_AHEAD_MAX = 2
 ANSWER_S_MAX = 20.0
 STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
 FAILURES_UNREPORTED_MAX = 2
-BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
-REFUSED_PAUSE_FACTOR, REFUSED_PAUSE_S_MAX = 9, 600.0  # times the duration of the transfer
-_NO_ROOM, _NOT_POSSIBLE = grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.FAILED_PRECONDITION
+BACK_OFF_S = 0.5
+BACK_OFF_S_MAX = 5.0
+REFUSED_PAUSE_FACTOR = 9  # times the duration of the transfer
+REFUSED_PAUSE_S_MAX = 600.0
+_NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
+_NOT_POSSIBLE = grpc.StatusCode.FAILED_PRECONDITION
 
 
 @dataclass(frozen=True)
@@ -92,7 +95,8 @@ class ReplicationSender:
         for copy_id, copy in wanted.items():
             sender = self._senders[copy_id]
             if copy.taken_unix_ms < sender.stored_unix_ms:  # its host has lost it
-                sender.has, sender.told.taken_unix_ms = None, 0
+                sender.has = None
+                sender.told.taken_unix_ms = 0
                 self._role.changed.set()
             sender.stored_unix_ms = copy.taken_unix_ms
             if self._sent is not None and sender.has is None and (node := self._role.host.view.node(copy.node_id)):
@@ -102,7 +106,9 @@ class ReplicationSender:
         """Forgets failures: the target of a move may just have come back from a reboot."""
         for each in self._senders.values():
             if each.failures:
-                each.failures, each.refusals, each.told.problem = 0, 0, ""
+                each.failures = 0
+                each.refusals = 0
+                each.told.problem = ""
                 self._role.changed.set()
 
     @property
@@ -137,7 +143,10 @@ class ReplicationSender:
                 sender.sending_since_s = None
                 try:
                     if await self._update(sender):
-                        sender.failures, sender.refusals, sender.told.problem, sender.out_of_space = 0, 0, "", False
+                        sender.failures = 0
+                        sender.refusals = 0
+                        sender.told.problem = ""
+                        sender.out_of_space = False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
                     sender.failures += 1
@@ -185,11 +194,13 @@ class ReplicationSender:
                 await trio.to_thread.run_sync(self._sent.note, node.meta.name, point.name)
             await self._send(sender, channel, self._header(point.name, parent))
             has = has if parent else set()
-        sender.needs, sender.told.taken_unix_ms = {point.name}, point.taken_unix_ms
+        sender.needs = {point.name}
+        sender.told.taken_unix_ms = point.taken_unix_ms
         for snapshot in role.volume.snapshots:
             if snapshot.id in here - has and not snapshot.discard:
                 await self._send(sender, channel, self._header(snapshot.id, point.name, snapshot=True))
-        sender.has, sender.told.ahead = point, False
+        sender.has = point
+        sender.told.ahead = False
         return True
 
     def _header(self, point: str = "", parent: str = "", snapshot: bool = False) -> CopyHeader:

@@ -225,7 +225,8 @@ class Copy(Role):
 
     async def _check_age(self) -> float:
         """Corrects the cluster if this copy is older than it thinks, or gone, or is back with its disk."""
-        entry, taken = self._entry, (await self.replica.record()).taken_unix_ms
+        entry = self._entry
+        taken = (await self.replica.record()).taken_unix_ms
         taken = taken if await self.driver.is_whole() else 0
         del self.report.copies[:]
         if taken < entry.taken_unix_ms or (taken and not entry.taken_unix_ms):

@@ -78,7 +78,8 @@ class HostTrash:
                 await trio.sleep(PAUSE_S)
 
     async def _report_folders(self) -> bool:
-        view, disks = self._host.view, self._host.disks
+        view = self._host.view
+        disks = self._host.disks
         unchecked = [each for each in view.volumes if each.meta.id not in self._checked_ids]
         found, is_complete = await self._anonymous.unknown()
         for pool in disks.places:
@@ -122,7 +123,8 @@ class HostTrash:
         return bool(holders)
 
     async def _watch_pool(self, pool: str) -> None:
-        evictor, now_s = self._host.evictor, trio.current_time()
+        evictor = self._host.evictor
+        now_s = trio.current_time()
         if (status := await evictor.pool_status(pool)) is None:
             return
         if (victim := pool_victim(evictor.in_pool(pool), status, self._high_percent)) is None:

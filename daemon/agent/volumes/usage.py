@@ -20,7 +20,8 @@ async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
 
     async def measure(role: Primary) -> None:
         if (status := await space.measure(role.driver)) is not None:
-            (used, whole), meta = used_and_total_bytes(status), role.volume.meta
+            (used, whole) = used_and_total_bytes(status)
+            meta = role.volume.meta
             names = meta.id, meta.tenant or "default", role.volume.app, meta.name
             read_only = bool(status.f_flag & os.ST_RDONLY)
             found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail, read_only))

@@ -31,7 +31,8 @@ V = TypeVar("V")
 PUBLIC: Channel = ("public", "")  # every host subscribes to it
 EVERYTHING: Channel = ("everything", "")  # every service is offered on it
 ROUTES: Channel = ("routes", "")
-_SELECTED, _PEER = "selected", "peer"  # the two sides of a policy
+_SELECTED = "selected"  # one side of a policy
+_PEER = "peer"  # the other side
 _Place = tuple[str, str]  # tenant and app; without an app: the whole tenant
 
 
@@ -118,7 +119,8 @@ class Channels:
         before = self._services.get(service_id)
         if before == after:
             return set()
-        touched, sides = {service_id}, set(self._sides.get(service_id, ()))
+        touched = {service_id}
+        sides = set(self._sides.get(service_id, ()))
         for channel in sides:
             self._set_side(service_id, channel, present=False)
         if before is not None:
@@ -138,7 +140,8 @@ class Channels:
 
     def _index(self, service_id: str, service: _Service, *, present: bool) -> set[str]:
         """Returns the services that its routes may lead to."""
-        tenant, app = service.named.tenant, service.named.app
+        tenant = service.named.tenant
+        app = service.named.app
         for place in _places(service.named):
             _set_member(self._services_at, place, service_id, present=present)
         for name in service.routes_to:
@@ -194,7 +197,8 @@ def _with_sides(service: objects.Service | None) -> tuple[_Service | None, _Side
 def _service(service: objects.Service | None) -> _Service | None:
     if service is None:
         return None
-    meta, routes = service.meta, [*service.spec.http.routes, *service.transition.kept_http.routes]
+    meta = service.meta
+    routes = [*service.spec.http.routes, *service.transition.kept_http.routes]
     named = Frontend(
         service_id=meta.id,
         service=meta.name,

@@ -39,7 +39,8 @@ class Confirmations:
     def advance(self, revision: int) -> None:
         """Begins a batch of changes that ends at `revision`."""
         if revision != self.revision:
-            self._before, self.revision = self.revision, revision
+            self._before = self.revision
+            self.revision = revision
 
     def settled(self, topic: str) -> int:
         """Returns the revision up to which every host that is up has applied all changes of the topic."""

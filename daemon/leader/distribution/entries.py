@@ -39,7 +39,8 @@ class Parts:
 
     def set(self, part: str, key: str, item: HostItem | None) -> bytes:
         """Sets or removes an item, and returns the entry to send to hosts."""
-        entries, digest = self._entries.setdefault(part, {}), self.digest(part)
+        entries = self._entries.setdefault(part, {})
+        digest = self.digest(part)
         if key in entries:
             digest ^= _digest(entries.pop(key))
         if item is not None:

@@ -20,7 +20,8 @@ class RecentHosts:
 
     def __init__(self) -> None:
         self._hosts: set[str] = set()
-        self._count_before, self._until_s = 0, -math.inf
+        self._count_before = 0
+        self._until_s = -math.inf
 
     def count(self, node_ids: Iterable[Iterable[str]], now_s: float) -> int:
         """Adds these groups of hosts, and returns the count."""

@@ -55,7 +55,8 @@ class HostStates:
     """Follows `store` by change batches. It keeps no protobuf messages of its own, since each takes kilobytes."""
 
     def __init__(self, store: Store, open_variables: OpenVariables = lambda _: None) -> None:
-        self._store, self._open_variables = store, open_variables
+        self._store = store
+        self._open_variables = open_variables
         self.revision = store.revision
         self.boundaries = self._frontends, self._endpoints = FaultBoundary(DISTRIBUTION), FaultBoundary(DISTRIBUTION)
         self._rederive: set[str] = set()  # ids of services: a fault or a primary affects all their endpoints
@@ -63,7 +64,8 @@ class HostStates:
         self._own: dict[str, dict[str, Source]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
         self._of_regions = list(region_items(store))  # keys
-        self._partial, self._stretched = partial_by_default(store), is_any_stretched(store)
+        self._partial = partial_by_default(store)
+        self._stretched = is_any_stretched(store)
         self._common.update((key, _serialised(item)) for key, item in self._all_common())
         for own in self._all_own():
             self._set_own(*own)
@@ -150,7 +152,8 @@ class HostStates:
         return seen
 
     def _common_of(self, change: Change) -> dict[str, HostItem | None]:
-        store, identifier = self._store, change.id
+        store = self._store
+        identifier = change.id
         items = _plain_items(change.table, identifier, store)
         match change.table:
             case "tasks":
@@ -204,7 +207,8 @@ class HostStates:
         items[f"alerts/{change.id}"] = _alerts_item(service)
         if self._endpoints.faults:
             self._rederive.add(change.id)
-        before, after = cast(objects.Service | None, change.before), cast(objects.Service | None, change.after)
+        before = cast(objects.Service | None, change.before)
+        after = cast(objects.Service | None, change.after)
         if (
             before is not None
             and after is not None
@@ -217,7 +221,8 @@ class HostStates:
     def _common_of_node(self, change: Change) -> dict[str, HostItem | None]:
         node = self._store.get(objects.Node, change.id)
         items = {f"node/{change.id}": _node_item(node, self._partial, self._stretched) if node is not None else None}
-        before, after = cast(objects.Node | None, change.before), cast(objects.Node | None, change.after)
+        before = cast(objects.Node | None, change.before)
+        after = cast(objects.Node | None, change.after)
         if _has_vote(before) != _has_vote(after):
             for image in self._store.table(objects.Image):
                 items |= _plain_items("images", image.meta.id, self._store)
@@ -266,7 +271,9 @@ class HostStates:
     def _task_items(self, task_id: str, task: objects.Task | None) -> list[OwnItem]:
         """Returns a task's items: the task while anything of it is on its host, its log while the task is stored,
         and the images that its replacement will need."""
-        key, log_key, ahead_key = f"task/{task_id}", f"log/{task_id}", f"ahead/{task_id}"
+        key = f"task/{task_id}"
+        log_key = f"log/{task_id}"
+        ahead_key = f"ahead/{task_id}"
         if task is None or not task.node_id:
             return [(key, None, ""), (log_key, None, ""), (ahead_key, None, "")]
         service = self._store.get(objects.Service, task.service_id)
@@ -278,7 +285,8 @@ class HostStates:
         ]
 
     def _set_common(self, deltas: Deltas, key: str, item: HostItem | None) -> None:
-        before, after = self._common.get(key), _serialised(item) if item is not None else b""
+        before = self._common.get(key)
+        after = _serialised(item) if item is not None else b""
         if (before or b"") == after:
             return
         if before is not None:
@@ -337,7 +345,8 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
         return before != after
     if key.startswith("log/"):
         return gone(after) and _log_item(key, before) != _log_item(key, after)
-    known, now = objects.Task(), _as_its_host_sees(after)
+    known = objects.Task()
+    now = _as_its_host_sees(after)
     known.CopyFrom(_as_its_host_sees(before))
     known.status.CopyFrom(now.status)
     known.meta.CopyFrom(now.meta)
@@ -369,7 +378,8 @@ def _has_vote(node: objects.Node | None) -> bool:
 
 
 def _node_items(store: Store) -> list[HostItem]:
-    by_default, stretched = partial_by_default(store), is_any_stretched(store)
+    by_default = partial_by_default(store)
+    stretched = is_any_stretched(store)
     return [_node_item(node, by_default, stretched) for node in store.table(objects.Node)]
 
 
@@ -414,7 +424,8 @@ def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
 
 def _node_endpoint_inputs(node: objects.Node) -> tuple[object, ...]:
     """Returns the node fields that its endpoints depend on: its state, and what determines weights and zones."""
-    labels, architecture = dict(node.meta.labels), node.description.architecture
+    labels = dict(node.meta.labels)
+    architecture = node.description.architecture
     return (node.state, is_unreachable(node), node.role, node.meta.name, labels, architecture)
 
 
@@ -460,8 +471,11 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
     if not resumable(task):
         return task
     kept = deepcopy(task)
-    kept.desired, kept.desired_message = objects.DESIRED_STATE_RUNNING, ""
-    kept.status.state, kept.status.ready, kept.status.message = objects.TASK_STATE_RUNNING, task.absence.was_ready, ""
+    kept.desired = objects.DESIRED_STATE_RUNNING
+    kept.desired_message = ""
+    kept.status.state = objects.TASK_STATE_RUNNING
+    kept.status.ready = task.absence.was_ready
+    kept.status.message = ""
     if task.absence.reported.state:
         kept.status.CopyFrom(task.absence.reported)
     return kept
@@ -473,7 +487,9 @@ def _sought_item(volume: objects.Volume | None) -> HostItem | None:
     if volume is None or not (volume.HasField("search") or any(each.kind == UNUSED_DATA for each in volume.problems)):
         return None
     item = HostItem(key=f"sought/{volume.meta.id}")
-    item.volume.meta.id, item.volume.meta.name, item.volume.app = volume.meta.id, volume.meta.name, volume.app
+    item.volume.meta.id = volume.meta.id
+    item.volume.meta.name = volume.meta.name
+    item.volume.app = volume.app
     if volume.HasField("search"):
         item.volume.search.since_unix_ms = volume.search.since_unix_ms
     return item

@@ -67,7 +67,8 @@ class CompleteStates:
         while self._is_full():
             with trio.move_on_after(COMPLETE_S_MAX):
                 await self._waiting.park()
-        key, data = object(), make()
+        key = object()
+        data = make()
         self._sending[key] = trio.current_time(), len(data)
         self._bytes += len(data)
         try:
@@ -89,7 +90,8 @@ class Outboxes:
     """Manages the outboxes of all sessions for one term."""
 
     def __init__(self, store: Store, open_variables: OpenVariables) -> None:
-        self._store, self._open_variables = store, open_variables
+        self._store = store
+        self._open_variables = open_variables
         self._changes = store.watch()
         self._plan = Distribution(store, open_variables)
         self._partly_applied = False  # a batch was only partly applied
@@ -171,8 +173,12 @@ class Outboxes:
             state = b"".join([header.SerializeToString(), *_merged(outbox.pending).values()])
         else:
             return b""
-        outbox.digests, outbox.pending, outbox.confirm, outbox.due_s = None, [], False, math.inf
-        outbox.sent_s, outbox.sent_revision = trio.current_time(), self._plan.revision
+        outbox.digests = None
+        outbox.pending = []
+        outbox.confirm = False
+        outbox.due_s = math.inf
+        outbox.sent_s = trio.current_time()
+        outbox.sent_revision = self._plan.revision
         return state
 
     async def distribute(self) -> None:
@@ -185,7 +191,8 @@ class Outboxes:
             with trio.move_on_at(self._release_due()):
                 batch = await self._changes.gathered(CHANGES_AT_ONCE_MAX)
         self._partly_applied = True
-        deliveries, now_s = self._plan.advance(batch), trio.current_time()
+        deliveries = self._plan.advance(batch)
+        now_s = trio.current_time()
         crowd = self._crowd.count((each.node_ids or () for each in deliveries if each.pace is not Pace.AT_ONCE), now_s)
         for delivery in deliveries:
             self._queue(delivery, crowd, now_s)
@@ -194,10 +201,12 @@ class Outboxes:
 
     def _start_over(self) -> None:
         self._changes.take()
-        self._plan, self._waiting = Distribution(self._store, self._open_variables), {}
+        self._plan = Distribution(self._store, self._open_variables)
+        self._waiting = {}
         for node_id, outbox in self._outboxes.items():
             self._plan.confirmations.confirm(node_id, self._reported.get(node_id, 0))
-            outbox.digests, outbox.pending = outbox.digests or {}, []
+            outbox.digests = outbox.digests or {}
+            outbox.pending = []
             outbox.notify()
         self._partly_applied = False
 
@@ -244,7 +253,8 @@ def _add(outbox: Outbox, entries: Entries) -> None:
     if len(outbox.pending) > CHANGES_PENDING_MAX:
         outbox.pending = [_merged(outbox.pending)]
         if len(outbox.pending[0]) > ENTRIES_PENDING_MAX:
-            outbox.digests, outbox.pending = {}, []
+            outbox.digests = {}
+            outbox.pending = []
             outbox.notify()
 
 

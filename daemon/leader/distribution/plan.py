@@ -62,7 +62,9 @@ class Distribution:
         self._store = store
         self._states = HostStates(store, open_variables)
         self.confirmations = Confirmations(self.revision)
-        self._parts, self._scopes, self._channels = Parts(), Scopes(), channels.Channels()
+        self._parts = Parts()
+        self._scopes = Scopes()
+        self._channels = channels.Channels()
         self._networks: dict[str, Counter[str]] = {}  # service id -> of its endpoints
         self._tasks: dict[str, dict[str, str]] = {}  # node id -> task id -> service id
         self._ready: set[str] = set()  # ids of tasks
@@ -93,7 +95,8 @@ class Distribution:
 
     def complete_state(self, node_id: str, digests: Mapping[str, int]) -> bytes:
         """Returns a complete `HostState`, without the parts that `digests` shows the host already has."""
-        parts, left = self._parts, dict(digests)
+        parts = self._parts
+        left = dict(digests)
         state = HostState(complete=True, resumed=bool(left), revision=self.revision, names_logs=True)
         state.put.extend(self._states.own_items(node_id))
         wanted = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
@@ -133,7 +136,8 @@ class Distribution:
         return touched
 
     def _follow_all(self) -> set[str]:
-        before, self._channels = self._channels.known_ids(), channels.Channels()
+        before = self._channels.known_ids()
+        self._channels = channels.Channels()
         for service in self._store.table(objects.Service):
             self._channels.set_service(service.meta.id, service)
         for policy in self._store.table(objects.Policy):

@@ -41,7 +41,8 @@ class Scopes:
     def offer(self, service_id: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
         """Calls `set_offer`, and returns the hosts that gain the service and those that lose it."""
         before = self.channels_of(service_id)
-        added, removed = channels - before, before - channels
+        added = channels - before
+        removed = before - channels
         self.set_offer(service_id, channels)
         gained = {each for each in _members(self._hosts, added) if not _intersects(before, self._subscribed[each])}
         lost = {each for each in _members(self._hosts, removed) if not _intersects(channels, self._subscribed[each])}

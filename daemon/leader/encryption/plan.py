@@ -48,7 +48,8 @@ def mode_of(state: objects.EncryptionState) -> Mode:
 def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
     """Takes the next step if one is safe now. Every host that is up has applied `acknowledged_revision`."""
     for cluster in draft.store.table(objects.Cluster):
-        way, goal = mode_of(cluster.encryption), target_epoch(cluster, draft.now_unix_ms)
+        way = mode_of(cluster.encryption)
+        goal = target_epoch(cluster, draft.now_unix_ms)
         if goal == way.sending and not way.others:
             continue
         nodes = nodes_up(draft.store)
@@ -67,7 +68,8 @@ def is_settled(store: Store, now_unix_ms: int) -> bool:
 
 def target_epoch(cluster: objects.Cluster, now_unix_ms: int) -> int:
     """Returns the epoch that hosts should send with: an unused number if new keys are due."""
-    way, state = mode_of(cluster.encryption), cluster.encryption
+    way = mode_of(cluster.encryption)
+    state = cluster.encryption
     if cluster.network.encryption != objects.ENCRYPTION_WIREGUARD:
         return CLEAR
     coming = [epoch for epoch in way.others if epoch > way.sending]
@@ -81,7 +83,8 @@ def target_epoch(cluster: objects.Cluster, now_unix_ms: int) -> int:
 
 def epoch_to_accept(cluster: objects.Cluster, now_unix_ms: int) -> int | None:
     """Returns the epoch that the next step makes hosts accept, or None if the next step is another or there is none."""
-    way, goal = mode_of(cluster.encryption), target_epoch(cluster, now_unix_ms)
+    way = mode_of(cluster.encryption)
+    goal = target_epoch(cluster, now_unix_ms)
     return None if goal == way.sending or way.others else goal
 
 
@@ -145,7 +148,9 @@ def _with_mode(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects
     if state.sending != way.sending:
         state.sending_since_unix_ms = now_unix_ms
         state.rotation_asked = False
-    state.sending, state.epoch_last, state.changed_unix_ms = way.sending, way.epoch_last, now_unix_ms
+    state.sending = way.sending
+    state.epoch_last = way.epoch_last
+    state.changed_unix_ms = now_unix_ms
     del state.receiving[:]
     state.receiving.extend(way.receiving)
     return after

@@ -53,7 +53,8 @@ def encryption_reply(
 
 
 def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms: int) -> str:
-    way, goal = mode_of(cluster.encryption), target_epoch(cluster, now_unix_ms)
+    way = mode_of(cluster.encryption)
+    goal = target_epoch(cluster, now_unix_ms)
     now = f"hosts send {_by(way.sending)}"
     nodes = nodes_up(store)
     problems = [node for node in nodes if node.network.encryption_problem]

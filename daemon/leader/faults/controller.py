@@ -32,7 +32,8 @@ class FaultController:
         return describe_faults(store, self._reported())
 
     async def work(self) -> None:
-        store, complete = self._writer.store, trio.current_time() >= self._settled_at_s
+        store = self._writer.store
+        complete = trio.current_time() >= self._settled_at_s
         if (any(self._reported()) or len(store.table(PlannerFault))) and feature_level_of(store) >= ISOLATION_LEVEL:
             await self._writer.commit(lambda draft: plan_faults(draft, self.current(draft.store), complete=complete))
 

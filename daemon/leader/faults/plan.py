@@ -76,7 +76,8 @@ def plan_faults(draft: Draft, wanted: Mapping[str, PlannerFault], *, complete: b
     """Makes the store hold the `wanted` faults. It removes others only if every planner has reported (`complete`)."""
     stored = draft.store.table(PlannerFault).by_id()
     for fault_id in sorted(wanted.keys() | stored.keys()):
-        before, after = stored.get(fault_id), wanted.get(fault_id)
+        before = stored.get(fault_id)
+        after = wanted.get(fault_id)
         if draft.change_count >= CHANGES_MAX:
             break
         if before is None:

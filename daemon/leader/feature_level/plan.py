@@ -19,7 +19,8 @@ def supported_level(description: objects.NodeDescription) -> int:
 
 def why_too_old(store: Store, name: str, stated_level: int, version: str) -> str:
     """Returns why a host's build is too old for this cluster, or an empty string if it is not."""
-    supported, needed = level(stated_level), feature_level_of(store)
+    supported = level(stated_level)
+    needed = feature_level_of(store)
     if supported >= needed:
         return ""
     return (
@@ -50,7 +51,8 @@ def next_level(store: Store, voters: Iterable[str], leader_level: int) -> int:
 
 def plan_level(draft: Draft, voters: Iterable[str], leader_level: int) -> int:
     """Raises the cluster to the next level if that is higher, and returns that level."""
-    store, voter_ids = draft.store, set(voters)
+    store = draft.store
+    voter_ids = set(voters)
     wanted = next_level(store, voter_ids, leader_level)
     if wanted > feature_level_of(store):
         for cluster in store.table(objects.Cluster):

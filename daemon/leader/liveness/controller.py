@@ -57,7 +57,10 @@ class LivenessController:
         on_down: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
         self._on_down = on_down
-        self._writer, self._limits, self._clock, self._nursery = writer, limits, clock, nursery
+        self._writer = writer
+        self._limits = limits
+        self._clock = clock
+        self._nursery = nursery
         self._prober = prober = HostProber(clock, limits.down_s, sockets, address_of)
 
         def dials_in(node: Node) -> bool:
@@ -79,14 +82,17 @@ class LivenessController:
 
     async def work(self) -> float:
         """Returns the seconds until a host may fall silent."""
-        store, signals, clock = self._writer.store, self._signals, self._clock
+        store = self._writer.store
+        signals = self._signals
+        clock = self._clock
         limits = self._limits.in_cluster_of(len(store.table(Node)))
         suspects = self._suspects(limits)
         self._update_hold(suspects, limits)
         blind = is_blind(self._hold, limits, clock())
         silent = hosts_to_probe(store, signals, limits, clock(), suspects)[: BLIND_PROBES_MAX if blind else None]
         self._prober.probe_hosts(self._nursery, silent, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2)
-        node_ids, full = [node.meta.id for node in suspects], False
+        node_ids = [node.meta.id for node in suspects]
+        full = False
 
         def plan(draft: Draft) -> None:
             nonlocal full
@@ -108,14 +114,20 @@ class LivenessController:
         return max(idle_wait_s(store, signals, limits, clock(), self._watched), CLOSE_POLL_S, pause_s)
 
     def _suspects(self, limits: Limits) -> list[Node]:
-        nodes, signals, now_s = self._writer.store.table(Node), self._signals, self._clock()
-        heard_s, slower, watched, resting = signals.last_heard_s, signals.heartbeats_s, self._watched, self._resting
+        nodes = self._writer.store.table(Node)
+        signals = self._signals
+        now_s = self._clock()
+        heard_s = signals.last_heard_s
+        slower = signals.heartbeats_s
+        watched = self._watched
+        resting = self._resting
         if self._changed.lost:
             self._changed = nodes.follow()
             watched.update(nodes.by_id())
         watched.update(self._changed.take(), signals.refused)
         watched.update(node_id for node_id, at_s in resting.items() if heard_s.get(node_id) != at_s)
-        overdue_s, half = now_s - limits.down_s / 2, SILENCE_HEARTBEATS_MAX / 2
+        overdue_s = now_s - limits.down_s / 2
+        half = SILENCE_HEARTBEATS_MAX / 2
         watched.update(
             node_id
             for node_id, at_s in heard_s.items()
@@ -131,7 +143,9 @@ class LivenessController:
         return list(filter(None, map(nodes.get, sorted(watched))))
 
     def _stop_watching(self, node_ids: list[str], limits: Limits) -> None:
-        store, signals, now_s = self._writer.store, self._signals, self._clock()
+        store = self._writer.store
+        signals = self._signals
+        now_s = self._clock()
         for node in filter(None, map(store.table(Node).get, node_ids)):
             node_id = node.meta.id
             if is_at_rest(store, node, signals, limits, now_s):
@@ -141,7 +155,8 @@ class LivenessController:
             self._watched.remove(node_id)
 
     def _update_hold(self, suspects: list[Node], limits: Limits) -> None:
-        now_s, held = self._clock(), bool(self.hold_left_s())
+        now_s = self._clock()
+        held = bool(self.hold_left_s())
         self.silence = silence = count_silence(self._writer.store, suspects, self._signals, limits, now_s)
         self._hold = next_hold(self._hold, silence, limits, now_s)
         if self.hold_left_s() and not held:

@@ -145,7 +145,8 @@ def plan_liveness(
             why = "not back since the whole cluster stopped; its tasks wait for it"
         elif state == objects.NODE_STATE_DOWN and node.meta.id not in signals.refused:
             until_unix_ms = _held_until(node, hold_left_s, draft.now_unix_ms)
-            held, why = bool(until_unix_ms), _HELD if until_unix_ms else why
+            held = bool(until_unix_ms)
+            why = _HELD if until_unix_ms else why
         if node.held and not held and why == node.state_message:
             why = "not heard of"
         same = state == node.state and until_unix_ms == node.awaited_until_unix_ms
@@ -155,9 +156,12 @@ def plan_liveness(
                 _withdraw_absent_tasks(draft, node)
             continue
         after = draft.edit(node)
-        after.state_message, after.awaited_until_unix_ms, after.held = why, until_unix_ms, held
+        after.state_message = why
+        after.awaited_until_unix_ms = until_unix_ms
+        after.held = held
         if state != node.state:
-            after.state, after.state_since_unix_ms = state, draft.now_unix_ms
+            after.state = state
+            after.state_since_unix_ms = draft.now_unix_ms
             after.was_shut_down = state == objects.NODE_STATE_DOWN and node.life.stop == objects.DaemonLife.STOP_HOST
         if state == objects.NODE_STATE_DOWN:
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
@@ -165,7 +169,8 @@ def plan_liveness(
                 after.data_wait_s = limits.data_wait_s
             _mark_tasks_lost(draft, after, answers)
         elif state == objects.NODE_STATE_READY and node.missed:
-            after.missed, missed = False, True
+            after.missed = False
+            missed = True
     if missed:
         _request_rebalance(draft)
 
@@ -194,7 +199,8 @@ def idle_wait_s(
 ) -> float:
     """Returns how long no host with the configured heartbeat can become overdue; 0 unless every host is ready and in
     session. `watched` holds node ids, and must include all that are not in session."""
-    nodes, heard_s = store.table(objects.Node), signals.last_heard_s
+    nodes = store.table(objects.Node)
+    heard_s = signals.last_heard_s
     if nodes.where(is_not_ready) or not all(map(signals.in_session, nodes.by_id() if watched is None else watched)):
         return 0.0
     quick = filterfalse(signals.heartbeats_s.get, heard_s)  # no Python runs for the others
@@ -226,7 +232,8 @@ def _evaluate(
 ) -> tuple[objects.NodeState.ValueType, str]:
     """Returns the host's state and the reason for it."""
     node_id = node.meta.id
-    silent_s, down_s = signals.silent_s(node_id, now_s), signals.down_s(node, limits)
+    silent_s = signals.silent_s(node_id, now_s)
+    down_s = signals.down_s(node, limits)
     if silent_s <= down_s:
         if signals.in_session(node_id):
             missing = node.description.missing_features

@@ -121,7 +121,8 @@ def _matters(change: Change) -> bool:
     """Ignores the intermediate steps of a task's start: planners only ask if it runs, is ready, ended or is gone."""
     if change.table != "tasks" or change.before is None or change.after is None:
         return True
-    before, after = cast(objects.Task, change.before), cast(objects.Task, change.after)
+    before = cast(objects.Task, change.before)
+    after = cast(objects.Task, change.after)
     return (
         _planning_fields(before) != _planning_fields(after) or after.meta.updated_unix_ms < before.meta.updated_unix_ms
     )  # by a clock jump

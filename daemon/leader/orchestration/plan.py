@@ -57,12 +57,14 @@ def plan(
     boundary: FaultBoundary = NO_BOUNDARY,
 ) -> PassResult:
     """Plans the whole store, unless a scope is given. Each object's step runs in `Draft.isolate`."""
-    store, draft.boundary = draft.store, boundary
+    store = draft.store
+    draft.boundary = boundary
     scope = Scope.everything(store) if scope is None else scope
     nodes = store.table(objects.Node).by_id()
     settle_host_pools(draft, nodes, scope.nodes)
     planned = _plan_services(draft, nodes, scope)
-    apps, files = set(scope.apps), set(scope.files)
+    apps = set(scope.apps)
+    files = set(scope.files)
     for service_id, service in draft.changed(objects.Service).items() if scope.last else ():
         stored = store.get(objects.Service, service_id)
         if stored is not None and stored != service:  # it was deleted or rolled back, or its rollout has ended

@@ -35,7 +35,8 @@ class Sweep:
         if self._next is None:
             self._slices = self._sliced()
             self._next = next(self._slices)
-        scope, self._next = self._next, next(self._slices, None)
+        scope = self._next
+        self._next = next(self._slices, None)
         due = self._work_queue.due(now_unix_ms)
         scope.services = {key: slots for key, slots in scope.services.items() if key not in due.services}
         scope.nodes -= due.nodes
@@ -53,23 +54,28 @@ class Sweep:
         return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]
 
     def _sliced(self) -> Iterator[Scope]:
-        scope, weight = Scope(last=False), 0
+        scope = Scope(last=False)
+        weight = 0
         for part, part_weight in self._parts():
             if weight and weight + part_weight > WEIGHT_MAX:
                 yield scope
-                scope, weight = Scope(last=False), 0
+                scope = Scope(last=False)
+                weight = 0
             scope.add(part)
             weight += part_weight
         yield scope
 
     def _parts(self) -> Iterator[tuple[Scope, int]]:
-        store, everything = self._store, Scope.everything(self._store)
+        store = self._store
+        everything = Scope.everything(self._store)
         for service_id in everything.services:
-            weight, service = weight_of(store, service_id, None), store.get(objects.Service, service_id)
+            weight = weight_of(store, service_id, None)
+            service = store.get(objects.Service, service_id)
             if weight <= WEIGHT_MAX or service is None or not has_separate_slots(service):
                 yield Scope({service_id: None}), weight
                 continue
-            slots, count = sorted(self._slots(service)), WEIGHT_MAX // SLOT_WEIGHT
+            slots = sorted(self._slots(service))
+            count = WEIGHT_MAX // SLOT_WEIGHT
             for first in range(0, len(slots), count):
                 yield Scope({service_id: set(slots[first : first + count])}), WEIGHT_MAX
         yield from ((Scope(nodes={each}), 1) for each in sorted(everything.nodes))

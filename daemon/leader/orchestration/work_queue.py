@@ -95,7 +95,8 @@ class WorkQueue:
             self._round.extend(sorted(due.services, key=self._urgency))
             self._round_unix_ms = now_unix_ms
         self._open = scope = Scope(nodes=due.nodes)
-        due.nodes, weight = set(), 0
+        due.nodes = set()
+        weight = 0
         while self._round and weight < self._slice_weight_max:
             service_id = self._round.popleft()
             if service_id in due.services:
@@ -114,7 +115,8 @@ class WorkQueue:
 
     def committed(self, planned: PassResult) -> None:
         """Records that the changes of the last `plan` were committed."""
-        scope, self._open = self._open, None
+        scope = self._open
+        self._open = None
         assert scope is not None
         for service_id, pending_work in planned.planned.items():
             del scope.services[service_id]
@@ -122,7 +124,8 @@ class WorkQueue:
         if planned.more:
             self._put_back(scope)
         elif scope.last:
-            self._waiting, self._last_wake_at_unix_ms = planned.waiting, planned.last_wake_at_unix_ms
+            self._waiting = planned.waiting
+            self._last_wake_at_unix_ms = planned.last_wake_at_unix_ms
             self.boundary.end_round()
 
     def _urgency(self, service_id: str) -> tuple[int, bool]:
@@ -157,7 +160,8 @@ class WorkQueue:
         if self._open is not None:
             self._put_back(self._open)
             self._open = None
-        went_back, self._now_unix_ms = now_unix_ms < self._now_unix_ms, now_unix_ms
+        went_back = now_unix_ms < self._now_unix_ms
+        self._now_unix_ms = now_unix_ms
         if went_back or not all(map(self._follows, KINDS)):
             self._followed = {kind: (self.store.table(kind), self.store.table(kind).follow()) for kind in KINDS}
             self._due.add(Scope.everything(self.store))
@@ -208,7 +212,8 @@ class WorkQueue:
             yield app
 
     def _touch_by_parts(self) -> None:
-        due, store = self._due, self.store
+        due = self._due
+        store = self.store
         due.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))
         due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
         for file in self._versions(TaskFile):
@@ -221,7 +226,8 @@ class WorkQueue:
             self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))
 
     def _touch_by_nodes(self) -> bool:
-        due, store = self._due, self.store
+        due = self._due
+        store = self.store
         ordinals = dict.fromkeys((node.network.ordinal, node.meta.id) for node in self._versions(Node))
         for _, node_id in ordinals:
             due.nodes.add(node_id)

@@ -26,7 +26,8 @@ from spec.volumes.trash import is_in_default_pool
 
 logger = logging.getLogger(__name__)
 
-KEYS_MAX, KEY_BYTES = 2, 32
+KEYS_MAX = 2
+KEY_BYTES = 32
 PROBLEM_CHARACTERS_MAX = 500
 NodeVolumeReport = tuple[str, VolumeReport | VolumeFind]  # with the id of the reporting node
 
@@ -92,7 +93,9 @@ def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[V
         if volume.HasField("search"):
             find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
             if volume.node_id == node_id and has_held_data(volume):
-                find.kind, find.pool, find.claim = VolumeFind.KIND_DATA, volume.pool, volume.claim.number
+                find.kind = VolumeFind.KIND_DATA
+                find.pool = volume.pool
+                find.claim = volume.claim.number
             yield find
 
 

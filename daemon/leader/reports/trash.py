@@ -129,7 +129,9 @@ def _add_entry(draft: Draft, node_id: str, found: FoundVolume) -> None:
         volume.storage.pool = found.pool
     if found.claim or volume.HasField("storage"):
         volume.claim.number = found.claim + 1
-        volume.pool, volume.size_bytes, volume.created = found.pool, found.storage.size_bytes, True
+        volume.pool = found.pool
+        volume.size_bytes = found.storage.size_bytes
+        volume.created = True
     volume.snapshots.extend(found.snapshots)
     for each in found.replaced.entries:
         volume.replaced.entries.append(each)
@@ -157,7 +159,8 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
         volume.meta.name = alike[0].meta.name if len(alike) == 1 else "anonymous"
         _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
         return
-    owner, spec = volume.anonymous, spec_of(task)
+    owner = volume.anonymous
+    spec = spec_of(task)
     owner.service, owner.slot, owner.key = task.service, task.slot, found.id.rpartition("-")[2]
     mount = next(
         (each for each in spec.container.mounts if target_key(normal_target(each.target)) == owner.key), Mount()

@@ -23,7 +23,8 @@ FIND_BYTES_MAX = 2 << 10
 
 def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms: int) -> bool:
     """Updates `volume` in place, and returns True if it is gone. Only the holder of the current claim is trusted."""
-    copy, claim = copy_on(volume, node_id), volume.claim
+    copy = copy_on(volume, node_id)
+    claim = volume.claim
     if copy is not None and copy.discard and report.discarded == copy.id:
         volume.copies.remove(copy)
     elif copy is not None and report.claim == claim.number:
@@ -45,10 +46,13 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
             volume.csi.CopyFrom(report.csi)
         if in_trash(volume) and not volume.created:  # from now on somebody can look at it
             volume.kept_until_unix_ms = max(volume.kept_until_unix_ms, whole_entry(volume).expiry_from(now_unix_ms))
-        claim.state, claim.takeover_wait_ms, volume.created = Claim.STATE_ACTIVE, 0, True
+        claim.state = Claim.STATE_ACTIVE
+        claim.takeover_wait_ms = 0
+        volume.created = True
         note_detached(volume)
     if report.HasField("full"):
-        volume.full, volume.out_of_inodes = report.full, report.out_of_inodes
+        volume.full = report.full
+        volume.out_of_inodes = report.out_of_inodes
     told = {each.id: each for each in report.copies}
     for each in volume.copies:
         if (news := told.get(each.id)) is not None:
@@ -71,7 +75,8 @@ def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
     if current and find.ByteSize() <= FIND_BYTES_MAX:
         noted = volume.search.finds[node_id]
         noted.CopyFrom(find)
-        noted.volume_id, noted.since_unix_ms = "", 0
+        noted.volume_id = ""
+        noted.since_unix_ms = 0
 
 
 def _merge_own_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> None:
@@ -84,7 +89,8 @@ def _merge_own_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> No
     for each in report.copies:
         if each.id == copy.id and (each.taken_unix_ms < copy.taken_unix_ms or may_rise):
             copy.shrunk = copy.shrunk or each.taken_unix_ms < copy.taken_unix_ms
-            copy.taken_unix_ms, copy.current = each.taken_unix_ms, False
+            copy.taken_unix_ms = each.taken_unix_ms
+            copy.current = False
 
 
 def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
@@ -118,8 +124,11 @@ def _merge_conversion(volume: Volume, report: VolumeReport, now_unix_ms: int) ->
         volume.ClearField("conversion")
     elif conversion.id in report.done:
         volume.storage.CopyFrom(conversion.storage)
-        volume.size_bytes, volume.grow_problem = conversion.storage.size_bytes, ""
-        pool, conversion.pool, conversion.copied = conversion.pool, volume.pool, True
+        volume.size_bytes = conversion.storage.size_bytes
+        volume.grow_problem = ""
+        pool = conversion.pool
+        conversion.pool = volume.pool
+        conversion.copied = True
         grant(volume, Node(meta=Meta(id=volume.node_id)), pool)
 
 

@@ -44,7 +44,10 @@ class AlertAgent:
         ports: PortWatch,
         failing_routes: Callable[[], Collection[tuple[str, str]]],
     ) -> None:
-        self._subject, self._reports, self._logs, self._ports = subject, reports, logs, ports
+        self._subject = subject
+        self._reports = reports
+        self._logs = logs
+        self._ports = ports
         self._failing_routes = failing_routes
         self._boundary = RoundFaultBoundary("alert rules")
         self._last_symptoms: list[Symptom] = []
@@ -56,7 +59,8 @@ class AlertAgent:
 
     async def run(self) -> None:
         """Polls, until cancelled, for the facts that take I/O and are in no sample."""
-        system, network = self._subject.system, self._subject.network
+        system = self._subject.system
+        network = self._subject.network
         while True:
             await ticker.sleep(POLL_INTERVAL_S)
             self._polled = {
@@ -100,7 +104,8 @@ class AlertAgent:
 
     def _oom_kills(self, sample: UsageSample) -> Iterator[Symptom]:
         """Yields recent OOM kills in tasks that are still running. The leader knows about tasks that ended."""
-        before, self._oom_s = self._oom_s, {}
+        before = self._oom_s
+        self._oom_s = {}
         for task in sample.tasks:
             slot = task.slot
             killed_s = sample.monotonic_s if slot in sample.oom_kills else before.get(task.task_id)

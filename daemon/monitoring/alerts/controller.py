@@ -56,7 +56,10 @@ class AlertController:
     """Keeps the stored alerts current, for one term of the leader."""
 
     def __init__(self, voter: VoterContext, leading: Term, tracker: HealthTracker) -> None:
-        self._voter, self._store, self._leading, self._tracker = voter, voter.store, leading, tracker
+        self._voter = voter
+        self._store = voter.store
+        self._leading = leading
+        self._tracker = tracker
         self._began_s = clock.monotonic_s()
         self._durations = Durations()
 

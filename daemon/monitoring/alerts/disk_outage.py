@@ -24,7 +24,8 @@ class DiskOutage:
         if self._ended_s is not None and now_s - self._ended_s >= REPORTED_S:
             self._began_s = self._ended_s = None
         if stopped_for_space and not has_leader:
-            self._began_s, self._ended_s = now_s if self._began_s is None else self._began_s, None
+            self._began_s = now_s if self._began_s is None else self._began_s
+            self._ended_s = None
         elif has_leader and self._began_s is not None and self._ended_s is None:
             self._ended_s = now_s
 

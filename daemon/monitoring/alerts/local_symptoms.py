@@ -99,7 +99,8 @@ def _read_only(volume: VolumeSample) -> Symptom:
 
 
 def _process_limit(task: TaskSample) -> Symptom:
-    slot, used = task.slot, f"{task.counters.processes} of the {task.processes_max} processes and threads"
+    slot = task.slot
+    used = f"{task.counters.processes} of the {task.processes_max} processes and threads"
     return Symptom(
         alert=names.LIMIT_REACHED,
         subject_id=task.service_id,
@@ -116,7 +117,8 @@ def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
 
 def _format_excess(task: TaskSample, rule: AlertRule, share: float) -> str:
     """Describes the task's usage if it reaches `share` of the rule's threshold; otherwise returns ""."""
-    used_bytes, limit_bytes = task.counters.memory_unreclaimable_bytes, task.counters.memory_limit_bytes
+    used_bytes = task.counters.memory_unreclaimable_bytes
+    limit_bytes = task.counters.memory_limit_bytes
     if rule.cpu_percent and task.rates is not None:
         percent = 100 * task.rates.cpu_cores / (task.cpu_limit_cores or 1)
         if percent >= share * rule.cpu_percent:

@@ -28,7 +28,8 @@ from spec.formatting import advice_in, duration_text, names_text
 logger = logging.getLogger(__name__)
 
 PAUSE_S = 1.0  # between reads of a log that has nothing more, or is not there yet
-FULL_READ_BYTES_MIN, FULL_READ_LINES_MIN = 64 << 10, 2_000  # after such a read there is more
+FULL_READ_BYTES_MIN = 64 << 10  # after a read of this size there is more
+FULL_READ_LINES_MIN = 2_000  # likewise
 SHARE_MAX = 0.1  # of a core, for the logs of one tenant
 MATCH_HOLD_S_MIN = 20.0  # longer than from one sample to the next
 
@@ -73,7 +74,8 @@ class _WatchedService:
 class LogWatch:
     def __init__(self, view: HostView, runtime: Runtime) -> None:
         self.boundary = FaultBoundary("log alerts")  # by the id of a service for its rules, and of a task for its log
-        self._view, self._runtime = view, runtime
+        self._view = view
+        self._runtime = runtime
         self._services: dict[str, _WatchedService] = {}
         self._throttled_until_s: dict[str, float] = {}  # by tenant: when it may use the processor again
         self._changed = trio.Event()
@@ -104,7 +106,8 @@ class LogWatch:
                     advice="log less, or raise `max-size` or `max-file` under `logging.options`",
                 )
             for each in (each for each in watched.matches if each.holds(now_s)):
-                rule, task = each.rule, each.task
+                rule = each.rule
+                task = each.task
                 often = f"{rule.count} log lines within {duration_text(int(each.within_s * 1000))} match"
                 message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
                 yield Symptom(
@@ -170,9 +173,11 @@ class LogWatch:
             if log.more_at_hand:
                 continue
             found, took_s = await trio.to_thread.run_sync(_matching, watched.matches, lines)
-            now_s, now_unix_ms = clock.monotonic_s(), clock.unix_ms()
+            now_s = clock.monotonic_s()
+            now_unix_ms = clock.unix_ms()
             if log.gap_count > gap_count:
-                gap_count, watched.skipped_s = log.gap_count, now_s
+                gap_count = log.gap_count
+                watched.skipped_s = now_s
             for matches, hit in found:
                 # A new line is timed when it is read, so it still counts if reading lags behind writing.
                 unix_ms = hit.unix_ns // 1_000_000

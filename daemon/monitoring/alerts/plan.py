@@ -55,7 +55,8 @@ class Observation:
 
     def cause_of(self, problem: Problem) -> Problem | None:
         """Returns the problem's root cause, if one is present."""
-        found, seen = None, {problem.key}
+        found = None
+        seen = {problem.key}
         while cause := next(filter(None, (self.present(key) for key in problem.causes if key not in seen)), None):
             found = problem = cause
             seen.add(cause.key)
@@ -148,7 +149,8 @@ def _begin(current: dict[Key, Alert], observed: Observation, now_unix_ms: int, n
     counts = Counter(each.meta.tenant for each in current.values())
     of_tenants = counts.total() - counts[""]
     for problem in _by_priority(observed):
-        tenant, lasted_s = problem.tenant, observed.lasted_s(problem.key)
+        tenant = problem.tenant
+        lasted_s = observed.lasted_s(problem.key)
         if problem.key in current or lasted_s < min(STORED_AFTER_S, problem.kind.fire_s):
             continue
         if (counts[tenant] >= OPEN_OF_TENANT_MAX or of_tenants >= OPEN_MAX) if tenant else counts[""] >= OPEN_MAX:
@@ -170,7 +172,8 @@ def _fire(
 
     One whose cause has not fired yet waits, so that both go in one message.
     """
-    problems, fired = _by_priority(observed), 0
+    problems = _by_priority(observed)
+    fired = 0
     effects: dict[Key, set[str]] = {}
     for problem in problems:
         cause = observed.cause_of(problem)
@@ -188,7 +191,8 @@ def _fire(
         elif observed.lasted_s(problem.key) < problem.kind.fire_s or _cause_is_pending(problem, current, observed):
             continue
         else:
-            alert.state, alert.fired_unix_ms = Alert.STATE_FIRING, now_unix_ms
+            alert.state = Alert.STATE_FIRING
+            alert.fired_unix_ms = now_unix_ms
         problem.describe(alert)
         if before.state == Alert.STATE_FIRING and before.rule == alert.rule:
             alert.severity = max(alert.severity, before.severity)  # if it fell, it would change with each restart
@@ -215,7 +219,8 @@ def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: i
             continue
         if not alert.explained_by and alert.fired_unix_ms != now_unix_ms:
             continue  # it has been sent
-        root, former = observed.cause_of(problem), keys.get(alert.explained_by)
+        root = observed.cause_of(problem)
+        former = keys.get(alert.explained_by)
         candidates = [*([root.key] if root is not None else []), *problem.causes]
         if former is not None and (root is not None or observed.present(former) is None):
             candidates.append(former)

@@ -38,7 +38,8 @@ class PortWatch:
     """Polls the listening sockets of this host's ready tasks."""
 
     def __init__(self, view: HostView, network: Network) -> None:
-        self._view, self._network = view, network
+        self._view = view
+        self._network = network
         self._troubles: dict[tuple[str, int], _PortProblem] = {}  # by task id and port
         self._poll_count = 0
 

@@ -38,13 +38,12 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
         silence.alert = request.alert
     if sum(each.meta.tenant == silence.meta.tenant for each in unfiltered(draft.store).table(Silence)) >= SILENCES_MAX:
         raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
-    silence.meta.id, silence.meta.format = draft.new_id(), 1
+    silence.meta.id = draft.new_id()
+    silence.meta.format = 1
     silence.meta.name = silence.meta.id[:8]
-    silence.ends_unix_ms, silence.comment, silence.created_by = (
-        draft.now_unix_ms + request.duration_ms,
-        request.comment,
-        actor,
-    )
+    silence.ends_unix_ms = draft.now_unix_ms + request.duration_ms
+    silence.comment = request.comment
+    silence.created_by = actor
     count = sum(is_open(each) and matches(silence, each) for each in seen.table(Alert))
     draft.create(silence)
     return CreateSilenceReply(silence=silence, alert_count=count)

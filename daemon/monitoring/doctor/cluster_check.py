@@ -53,11 +53,14 @@ class ClusterCheck:
     """Runs `fairway doctor` for the cluster on any voter, with or without a majority."""
 
     def __init__(self, context: VoterContext, own: DoctorAgent, of_services: ServiceFindings) -> None:
-        self._context, self._own, self._of_services = context, own, of_services
+        self._context = context
+        self._own = own
+        self._of_services = of_services
 
     async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
         """Examines at most `hosts_max` hosts (0 means all) and returns the findings."""
-        context, store = self._context, self._context.store
+        context = self._context
+        store = self._context.store
         if context.leadership.current is None:
             await context.is_up_to_date()  # catches up with the caller's last change, if a leader answers
         known = list(store.table(objects.Node)) or self._own.known_nodes()  # empty where it takes no part in consensus

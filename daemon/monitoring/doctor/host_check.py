@@ -88,7 +88,8 @@ class HostCheck:
         return HostFacts(**found)
 
     async def _facts_of_member(self, context: HostContext) -> dict[str, Any]:
-        network, now_s = context.network, clock.unix_s()
+        network = context.network
+        now_s = clock.unix_s()
         upstreams = network.upstream_servers()
         found: dict[str, Any] = {
             **alert_facts(context),
@@ -125,7 +126,8 @@ class HostCheck:
 def _site_findings(context: HostContext | None) -> Iterator[Finding]:
     if context is None or context.tunnel is None or context.config is None:
         return
-    config, peer_addresses = context.config, context.tunnel.peer_addresses
+    config = context.config
+    peer_addresses = context.tunnel.peer_addresses
     yield from configured_findings(
         config.host.public_address, peer_addresses.own or context.view.node(peer_addresses.node_id)
     )
@@ -138,7 +140,8 @@ def _site_findings(context: HostContext | None) -> Iterator[Finding]:
         if context.member is not None:
             listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
         sizes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in peer_addresses.nodes}
-        relay, problem = peer_addresses.nodes.get(peer_addresses.sites.relay_node_id), context.tunnel.problem
+        relay = peer_addresses.nodes.get(peer_addresses.sites.relay_node_id)
+        problem = context.tunnel.problem
         yield from site_findings(
             SiteFacts(own, peer_addresses.nodes, relay, sizes, problem, context.connected(), listening)
         )

@@ -69,7 +69,8 @@ class HostMetrics:
         )
 
     def _host(self, usage: Usage) -> Iterator[Family]:
-        available, memory = usage.memory_available_bytes, usage.memory_bytes
+        available = usage.memory_available_bytes
+        memory = usage.memory_bytes
         yield _gauge("fairway_memory_available_bytes", "Memory that can be had without swapping.", available)
         yield _gauge("fairway_memory_bytes", "Memory of the host.", memory)
         yield _gauge("fairway_conntrack_entries", "Entries of the kernel's connection table.", usage.connections)

@@ -22,12 +22,15 @@ from proto.rules.paths import SITE_PORT
 
 logger = logging.getLogger(__name__)
 
-UNDERLAY, OVERLAY, OVERLAY_MTU = UNDERLAY_PATH, "overlay path", "overlay MTU"
+UNDERLAY = UNDERLAY_PATH
+OVERLAY = "overlay path"
+OVERLAY_MTU = "overlay MTU"
 _PATHS = (UNDERLAY, OVERLAY, OVERLAY_MTU)
 ATTEMPTS_A_ROUND_MAX = 3
 IDLE_INTERVAL_FACTOR = 2
 # The leader discards paths to down hosts, so they are reported again: each second by one host, within these limits.
-REPEAT_SECONDS_MIN, REPEAT_SECONDS_MAX = 10.0, 300.0
+REPEAT_SECONDS_MIN = 10.0
+REPEAT_SECONDS_MAX = 300.0
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}
 _PROBLEMS = {
@@ -121,7 +124,8 @@ class Prober:
         self._reports.conditions(SOURCE, self.failing())
 
     def _forget_all_but(self, hosts: Iterable[Host]) -> None:
-        before, self._names = self._names, {host.node_id: host.name for host in hosts}
+        before = self._names
+        self._names = {host.node_id: host.name for host in hosts}
         self._answer_by_tcp &= self._names.keys()
         for node_id, path in [key for key in self._states if key[0] not in self._names]:
             del self._states[node_id, path]

@@ -74,13 +74,18 @@ def _view(
         if_lost=if_lost(node.meta.id, voters, up, leader_id),
     )
     if isinstance(answer, host.RaftMember):
-        view.role, view.term, view.applied_revision = answer.role, answer.term, answer.applied_revision
-        view.problem, view.disk_full = answer.error, answer.disk_full
+        view.role = answer.role
+        view.term = answer.term
+        view.applied_revision = answer.applied_revision
+        view.problem = answer.error
+        view.disk_full = answer.disk_full
     else:
-        view.role, view.problem = "unknown", answer
+        view.role = "unknown"
+        view.problem = answer
     if leader is not None:
         if node.meta.id == leader_id:
-            view.last_heard_ms, view.lag_entries = 0, 0
+            view.last_heard_ms = 0
+            view.lag_entries = 0
         for peer in leader.peers:
             if peer.node_id == node.meta.id:
                 view.last_heard_ms = peer.last_heard_ms

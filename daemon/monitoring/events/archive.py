@@ -49,7 +49,9 @@ class EventArchive:
     READ_MAX = 1_000  # events at once
 
     def __init__(self, store: Store, log: EventLog, folder: Path, statvfs: Callable[[Any], os.statvfs_result]) -> None:
-        self._store, self._log, self._statvfs = store, log, statvfs
+        self._store = store
+        self._log = log
+        self._statvfs = statvfs
         self._file = EventFile(folder / FILE_NAME)
         self._lock = trio.Lock()
         self._batches = store.watch()
@@ -65,7 +67,8 @@ class EventArchive:
     async def follow(self) -> None:
         """Derives events from the store's changes until cancelled."""
         async for batch in self._batches:
-            span, self.revision = (self.revision, batch.revision), batch.revision
+            span = (self.revision, batch.revision)
+            self.revision = batch.revision
             if batch.resync:
                 self._open_gap()
             else:
@@ -102,7 +105,8 @@ class EventArchive:
 
         If the file is unusable, it returns only the events in memory.
         """
-        count, sign = min(count, self.READ_MAX), -1 if newest_first else 1
+        count = min(count, self.READ_MAX)
+        sign = -1 if newest_first else 1
         found = {
             position: event
             for _, events in self._unwritten
@@ -180,7 +184,8 @@ class EventArchive:
         covered = merge_spans([*self._load(), *spans])
         # Either time may be wrong: this host's, or that of the leader, which the events have.
         newest_unix_ms = min(now_unix_ms, max((event.unix_ms for _, event in events), default=0))
-        disk, bytes_max = self._statvfs(self._file.path.parent), BYTES_MAX
+        disk = self._statvfs(self._file.path.parent)
+        bytes_max = BYTES_MAX
         if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN:
             bytes_max = min(bytes_max, max(BYTES_MIN, self._file.size_bytes()[1] - (1 << 20)))
         self._file.prune(newest_unix_ms - AGE_MS_MAX, bytes_max)

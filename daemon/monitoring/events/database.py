@@ -64,7 +64,8 @@ class EventFile:
         return self._connection
 
     def close(self) -> None:
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             connection.close()
 
@@ -102,7 +103,8 @@ class EventFile:
         if wanted.since_unix_ms and (newest_first or start is None):
             first = "select min(+revision) from events indexed by by_time where unix_ms >= ?"
             tests.append((f"revision >= ({first})", wanted.since_unix_ms))
-        conditions, values = ["1", *(test for test, value in tests if value)], [value for _, value in tests if value]
+        conditions = ["1", *(test for test, value in tests if value)]
+        values = [value for _, value in tests if value]
         if wanted.tenants:
             conditions.append(f"tenant in ({','.join('?' * len(wanted.tenants))})")
             values += wanted.tenants

@@ -79,9 +79,11 @@ def gaps(covered: Sequence[Span], until: int) -> list[Span]:
 
 def newest_overlap(some: Sequence[Span], others: Sequence[Span]) -> Span | None:
     """Returns the newest span common to both lists, which are sorted and merged."""
-    ours, theirs = list(some), list(others)
+    ours = list(some)
+    theirs = list(others)
     while ours and theirs:
-        after, until = max(ours[-1][0], theirs[-1][0]), min(ours[-1][1], theirs[-1][1])
+        after = max(ours[-1][0], theirs[-1][0])
+        until = min(ours[-1][1], theirs[-1][1])
         if after < until:
             return after, until
         (ours if ours[-1][0] == after else theirs).pop()

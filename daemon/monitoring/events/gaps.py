@@ -18,14 +18,16 @@ from proto.process.grpc_trio import call
 
 ASK_S_MAX = 5.0
 CATCH_UP_S = 8.0  # time for the other voters to catch up; what none has by then is lost
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 600.0  # a voter that is down may be the only one that has them
+RETRY_S_MIN = 1.0  # a voter that is down may be the only one that has them
+RETRY_S_MAX = 600.0
 
 
 async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
     """Fetches missing events from the other voters until cancelled."""
     backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
     while True:
-        archive.gap_opened, done = trio.Event(), False
+        archive.gap_opened = trio.Event()
+        done = False
         with contextlib.suppress(Refused):
             answered = [await _fill_from(voter, archive, node) for node in _others(voter)]
             done = not await archive.gaps() or (all(answered) and backoff.delay >= CATCH_UP_S)

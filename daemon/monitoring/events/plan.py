@@ -57,7 +57,8 @@ def events_of(batch: ChangeBatch) -> list[objects.Event]:
 
 
 def _message(change: Change) -> list[EventDetails]:
-    before, after = change.before, change.after
+    before = change.before
+    after = change.after
     match change.table:
         case "tasks":
             return _task(cast(objects.Task | None, before), cast(objects.Task | None, after))
@@ -159,7 +160,8 @@ def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None
         details += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
     known = {each.id: each.record for each in entries_of(before or objects.Volume())}
     for entry in entries_of(after or objects.Volume()):
-        record, earlier = entry.record, known.get(entry.id, Trashed())
+        record = entry.record
+        earlier = known.get(entry.id, Trashed())
         if record.end in _TRASH_ENDS and not earlier.end:
             action, how = _TRASH_ENDS[record.end]
             details.append((action, f"entry {entry.id} of the trash {how}", record.end == Trashed.END_EVICTED))

@@ -27,13 +27,16 @@ _UNHEALTHY -= {UNREACHABLE}  # path-failing reports it
 
 
 def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
-    node_id, name, since_unix_ms = node.meta.id, node.meta.name, node.state_since_unix_ms
+    node_id = node.meta.id
+    name = node.meta.name
+    since_unix_ms = node.state_since_unix_ms
     planned = context.any_planned([node_id])
     if node.state == objects.NODE_STATE_DOWN:
         draining = (each for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING)
         retired = any(each.holder == OPERATORS for each in draining)
         reason = f"the host is down: {node.state_message or 'not heard of'}"
-        advice, excused = doctor.DOWN_ADVICE, planned or retired
+        advice = doctor.DOWN_ADVICE
+        excused = planned or retired
         yield Problem(names.HOST_DOWN, node, reason, advice, True, excused, node=name, since_unix_ms=since_unix_ms)
     elif node.state == objects.NODE_STATE_SILENT:
         reason = f"the host is silent, and its tasks keep running: {node.state_message}"

@@ -25,7 +25,8 @@ class VisibleProblems:
     """Shows one caller the problems whose alerts it could see. `store` is its view."""
 
     def __init__(self, store: Store, health: Health) -> None:
-        self._store, self.health = store, health
+        self._store = store
+        self.health = health
         self._shown: dict[Key, CurrentProblem | None] = {}
 
     def of(self, subject_id: str) -> list[Problem]:
@@ -37,7 +38,8 @@ class VisibleProblems:
 
     def with_causes(self, problem: Problem) -> CurrentProblem:
         """Returns the message for a problem that the caller sees."""
-        problems, shown = self.health.problems, CurrentProblem()
+        problems = self.health.problems
+        shown = CurrentProblem()
         shown.MergeFrom(self.without_causes(problem) or CurrentProblem())
         causes = [each for key in _causes(problems, problem.key) if (each := self.without_causes(problems[key]))]
         del causes[CAUSES_MAX - 1 : -1]

@@ -107,7 +107,8 @@ class Problem:
         """Copies the problem's details into `alert`."""
         alert.meta.name, alert.meta.tenant, alert.app = self.name, self.tenant, app_of(self.subject)
         alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_name_of(self.subject)
-        alert.subject, alert.node = name_of(self.subject), self.node
+        alert.subject = name_of(self.subject)
+        alert.node = self.node
         alert.severity = ALERT_SEVERITY_CRITICAL if self.critical else ALERT_SEVERITY_WARNING
         alert.reason = self.one_line_reason
         alert.advice = self.advice[:REASON_CHARACTERS_MAX]
@@ -134,7 +135,8 @@ class Health:
     @cached_property
     def by_subject(self) -> Mapping[str, Sequence[Problem]]:
         """Leaves out the problems without a reason, which only keep an alert open."""
-        stated, found = (each for each in self.problems.values() if each.reason), dict[str, list[Problem]]()
+        stated = (each for each in self.problems.values() if each.reason)
+        found = dict[str, list[Problem]]()
         for problem in sorted(stated, key=lambda each: (-each.state, -len(each.causes), each.name)):
             found.setdefault(problem.subject.meta.id, []).append(problem)
         return found
@@ -151,7 +153,8 @@ def from_finding(name: str, subject: Any, finding: Finding | None, **more: Any) 
 
 
 def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
-    critical, excused = bool(symptom.severity), excused or symptom.near
+    critical = bool(symptom.severity)
+    excused = excused or symptom.near
     return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **more)
 
 

@@ -39,7 +39,8 @@ def route_problems(service: objects.Service, context: HealthContext) -> Iterator
     A backend that is down has an alert of its own, so only one that wants no task is reported here.
     """
     for name in other_backends(service):
-        backend, whole = context.sibling(service, name), f"{service.app}/{name}"
+        backend = context.sibling(service, name)
+        whole = f"{service.app}/{name}"
         if backend is not None and backend.stopped:
             advice = advice_on(service, f"run `fairway start {whole}`, or take it out of the route")
             yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is stopped", advice)

@@ -82,7 +82,8 @@ def _release_rollback(service: objects.Service, context: HealthContext) -> Servi
     """Reports that the cluster took a release back, on one service of the app."""
     if (found := failed_and_taken_back(context.store, service.meta.tenant, service.app)) is None:
         return None
-    (failed, current), name = found, service.meta.name
+    (failed, current) = found
+    name = service.meta.name
     if current.actor or context.now_unix_ms - current.meta.created_unix_ms > ROLLED_BACK_MS_MAX:
         return None
     if name != min(set(failed.changed).intersection(current.services) or current.services):
@@ -93,7 +94,8 @@ def _release_rollback(service: objects.Service, context: HealthContext) -> Servi
 
 
 def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
-    image, level = service.spec.container.image, service.spec.alerts.outdated_image
+    image = service.spec.container.image
+    level = service.spec.alerts.outdated_image
     if update is None or (update.image, update.running_digest) != (image, service.image_digest):
         update = ImageUpdate(problem="it is not checked yet")
     tags = [update.newer_tag * (level >= AlertSettings.OUTDATED_MINOR)]
@@ -107,7 +109,8 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
 
 
 def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
-    service, own = health.service, health.service.meta.id
+    service = health.service
+    own = health.service.meta.id
     is_down = health.is_down and not _is_dispensable(service, context)
 
     def problem(name: str, trouble: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
@@ -175,7 +178,8 @@ def _with_idle_dependency(trouble: ServiceProblem, service: objects.Service, con
 
 
 def _of_autoscaling(health: ServiceHealth) -> Iterator[Problem]:
-    service, found = health.service, health.service.autoscaling
+    service = health.service
+    found = health.service.autoscaling
     is_blind = service.spec.HasField("autoscale") and found.state == found.STATE_UNKNOWN
     if is_blind and health.ready and health.now_unix_ms - found.looked_unix_ms >= FIRST_LOAD_MS_MAX:
         advice = advice_on(
@@ -190,7 +194,8 @@ def _has_clients(service: objects.Service) -> bool:
 
 def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports tasks that get traffic although their health check fails, or nobody can tell whether they run."""
-    service, ready = health.service, health.ready_tasks
+    service = health.service
+    ready = health.ready_tasks
     if found := health.tolerated_failure():
         found = _with_idle_dependency(found, service, context)
         planned, causes = _outside_causes(health, context)
@@ -243,7 +248,8 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
     needed = constraints.parse_all(service.spec.constraints)
     away = filter(None, map(context.node, context.away))
     if hosts := [node for node in away if misfit(needed, service.meta.tenant, node) is None]:
-        ids, named = [node.meta.id for node in hosts], names_text(sorted(node.meta.name for node in hosts), "hosts")
+        ids = [node.meta.id for node in hosts]
+        named = names_text(sorted(node.meta.name for node in hosts), "hosts")
         yield Problem(
             names.BELOW_REPLICAS,
             service,
@@ -263,7 +269,8 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
 
 def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports ready tasks that some of their clients cannot reach."""
-    service, paths = health.service, context.blocked_paths
+    service = health.service
+    paths = context.blocked_paths
     if not paths.by_host or not health.wanted:
         return
     published = any(port.published and port.mode == port.MODE_INGRESS for port in service.spec.ports)
@@ -271,7 +278,8 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     if not cut:
         return
     task, far = min(cut, key=lambda each: (-len(each[1]), each[0].slot))
-    here, peers = context.name_of(task.node_id), sorted(map(context.name_of, far))
+    here = context.name_of(task.node_id)
+    peers = sorted(map(context.name_of, far))
     yield Problem(
         names.TASKS_UNREACHABLE,
         service,
@@ -285,8 +293,10 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 
 def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
     """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
-    store, service = context.store, health.service
-    find, tasks_of = partial(context.sibling, service), partial(store.table(objects.Task).by, "service")
+    store = context.store
+    service = health.service
+    find = partial(context.sibling, service)
+    tasks_of = partial(store.table(objects.Task).by, "service")
     if not health.ready or service.transition.retiring or not (why := waits_for(service, find, tasks_of)):
         return None
     healths = _dependencies(service, context)
@@ -322,8 +332,10 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
 
     The causes are problems of those tasks' hosts and volumes, and of dependencies that are down.
     """
-    store, service = context.store, health.service
-    hosts, causes = _last_hosts(health), [(service.meta.id, names.DISK_OVERUSE)]
+    store = context.store
+    service = health.service
+    hosts = _last_hosts(health)
+    causes = [(service.meta.id, names.DISK_OVERUSE)]
     for task in (each for each in health.unready if each.status.state != objects.TASK_STATE_RUNNING):
         for name in named_volumes(spec_of(task)):
             if (volume := volume_of(store, service.meta.tenant, service.app, spec_of(task), name)) is not None:

@@ -52,14 +52,18 @@ class HealthTracker:
     """Evaluates the problems of all objects, for one term of the leader or, without `leading`, for a follower."""
 
     def __init__(self, voter: VoterContext, leading: Term | None = None, images: Images = dict) -> None:
-        self.leading, self.boundary = leading, RoundFaultBoundary("alerts")
-        self._voter, self._store, self._images = voter, voter.store, images
+        self.leading = leading
+        self.boundary = RoundFaultBoundary("alerts")
+        self._voter = voter
+        self._store = voter.store
+        self._images = images
         self._changes = voter.store.watch(FOLLOWER_CHANGES_MAX if leading is None else CHANGES_MAX)
         if leading is not None:
             leading.cleanup.callback(self._changes.close)
         self._lock = trio.Lock()
         self._last: Health | None = None  # None: every subject must be examined
-        self._last_revision, self._last_s = 0, -math.inf
+        self._last_revision = 0
+        self._last_s = -math.inf
         self._swept_s = -math.inf
         self._recheck_ids: set[str] = set()  # ids of the subjects for the next round
         self._authorities = (0, 0)
@@ -70,14 +74,16 @@ class HealthTracker:
         revision = self._store.revision if len(self._recheck_ids) <= CHEAP_ROUND_SUBJECTS_MAX else 0
         async with self._lock:
             if self._last is None or self._last_revision < revision or clock.monotonic_s() >= self._last_s + reused_s:
-                before, self._last = self._last, None  # a round that fails has lost the changes that it took
+                before = self._last
+                self._last = None  # a round that fails has lost the changes that it took
                 self._last_revision, self._last_s = self._store.revision, clock.monotonic_s()
                 self._last = await self._examine(complete=before is not None)
             return self._last
 
     async def _examine(self, complete: bool) -> Health:
         alerts = [each for each in self._store.table(Alert) if each.state != Alert.STATE_RESOLVED]
-        symptoms, images = self._symptoms(), self._images()
+        symptoms = self._symptoms()
+        images = self._images()
         due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
         voters = self._voters()
         self._was_redundant |= len(voters) >= REDUNDANT_VOTERS_MIN
@@ -124,7 +130,9 @@ class HealthTracker:
         return Health(problems, frozenset(each.subject_id for each in alerts) - subjects.keys())
 
     def _due(self, complete: bool) -> set[str]:
-        store, due, batch = self._store, set(self._recheck_ids), self._changes.take()
+        store = self._store
+        due = set(self._recheck_ids)
+        batch = self._changes.take()
         if batch.resync or not complete:
             due.update(each.meta.id for kind in SUBJECTS.values() for each in store.table(kind))
         for change in batch.changes:
@@ -166,7 +174,8 @@ class HealthTrackers:
     """Gives the loops and handlers of a term the same tracker, and those of a follower another."""
 
     def __init__(self, voter: VoterContext, images: Images) -> None:
-        self._voter, self._images = voter, images
+        self._voter = voter
+        self._images = images
         self._tracker: HealthTracker | None = None
         self._of_follower: HealthTracker | None = None
 

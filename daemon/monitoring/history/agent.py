@@ -34,15 +34,21 @@ SLOT_METRICS = ("cpu", "memory")  # in a summary
 
 class HistoryAgent:
     def __init__(self, archive: Archive, node_id: str, view: HostView, traffic: Traffic, peers: Peers) -> None:
-        self._archive, self._node_id, self._view, self._traffic, self._peers = archive, node_id, view, traffic, peers
-        self._ticks, self._routes = Ticks(), RouteRates()
+        self._archive = archive
+        self._node_id = node_id
+        self._view = view
+        self._traffic = traffic
+        self._peers = peers
+        self._ticks = Ticks()
+        self._routes = RouteRates()
         self._waiting, self._to_write = trio.open_memory_channel[tuple[Span, Lines]](WAITING_TICKS_MAX)
         self._minute_ended = trio.Event()
         self._kept_until: dict[str, int] = {}  # by replica host, as it last reported
         self._service_ids: tuple[int, dict[str, str]] = -1, {}  # with the version of the view's frontends
 
     def take(self, sample: UsageSample) -> None:
-        tick, counted = self._ticks.of(sample.unix_ms, sample.monotonic_s), self._traffic.last_sample
+        tick = self._ticks.of(sample.unix_ms, sample.monotonic_s)
+        counted = self._traffic.last_sample
         routes = self._routes.values(counted, self._routed_services() if counted else {})
         lines = lines_of(tick, chain(usage_values(sample, self._node_id), routes))
         try:

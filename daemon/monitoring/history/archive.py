@@ -73,7 +73,8 @@ class Archive:
             return await trio.to_thread.run_sync(work)
 
     def _read(self, request: history.ReadHostHistoryRequest) -> history.ReadHostHistoryReply:
-        span, summaries = unpack_span(request.span), self._kept()
+        span = unpack_span(request.span)
+        summaries = self._kept()
         lines_max = min(request.lines_max, POINTS_MAX // span.cells)
         owner_ids, parts, metrics = map(frozenset, (request.owner_ids, request.parts, request.metrics))
         choice = LineFilter(request.kind, owner_ids, parts, metrics, lines_max, request.until_tick)

@@ -19,7 +19,8 @@ CELLS_MAX = 1_500
 SPAN_TICKS_MAX = 3 * KEPT_TICKS  # whole cells reach beyond both ends of a range
 METRICS_MAX = 16  # of a line
 NAME_BYTES_MAX = 512  # of a line's metrics together, and of its key
-_PLAIN, _DEFLATED = b"p", b"z"
+_PLAIN = b"p"
+_DEFLATED = b"z"
 _DEFLATED_FROM_BYTES = 256
 
 
@@ -35,7 +36,8 @@ def pack_line(line: Line) -> bytes:
 
 def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Line:
     """Decodes a line, keeping only `metrics` if any are named. Raises ValueError."""
-    bits_bytes, floats_bytes = -(-span.ticks // 8), 4 * span.cells
+    bits_bytes = -(-span.ticks // 8)
+    floats_bytes = 4 * span.cells
     each_bytes = bits_bytes + floats_bytes * (2 if span.width > 1 else 1)
     plain = packed[1:]
     if packed[:1] == _DEFLATED:
@@ -52,7 +54,8 @@ def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Lin
         if name in metrics or not metrics:
             own = body[index * each_bytes : (index + 1) * each_bytes]
             measured = int.from_bytes(own[:bits_bytes], "little") & ((1 << span.ticks) - 1)
-            totals, peaks = _floats(own[bits_bytes : bits_bytes + floats_bytes]), _floats(own[-floats_bytes:])
+            totals = _floats(own[bits_bytes : bits_bytes + floats_bytes])
+            peaks = _floats(own[-floats_bytes:])
             line[name] = Series(span, totals, peaks, measured)
     return line
 
@@ -63,7 +66,8 @@ def _transposed(values: array[float]) -> bytes:
 
 
 def _floats(transposed: bytes) -> array[float]:
-    plain, count = bytearray(len(transposed)), len(transposed) // 4
+    plain = bytearray(len(transposed))
+    count = len(transposed) // 4
     for place, index in enumerate(_BYTE_ORDER):
         plain[index::4] = transposed[place * count : (place + 1) * count]
     values = array("f", plain)

@@ -21,7 +21,8 @@ from proto.process.grpc_trio import call
 
 HOST_S_MAX = 5.0
 ALWAYS_ASKED_HOSTS_MAX = 32
-CACHE_TTL_S, CACHED_QUERIES_MAX = 300.0, 256
+CACHE_TTL_S = 300.0
+CACHED_QUERIES_MAX = 256
 _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 
@@ -81,8 +82,10 @@ class Gatherer:
 
 class _Gathering:
     def __init__(self, voter: VoterContext, question: HistoryQuery) -> None:
-        self._voter, self._question = voter, question
-        self._request, self._span = question.for_hosts(), question.gathered_span()
+        self._voter = voter
+        self._question = question
+        self._request = question.for_hosts()
+        self._span = question.gathered_span()
         self._lines: Lines = {}
         self._hosts: dict[Key, set[str]] = {}  # names
         self._truncated = question.truncated

@@ -31,7 +31,9 @@ from spec.formatting import in_tenant
 from spec.volumes.storage import full_name
 from spec.volumes.trash import is_listed
 
-LAST_MS, POINTS, LINES = 3_600_000, 240, 100  # unless the request says otherwise
+LAST_MS = 3_600_000  # unless the request says otherwise
+POINTS = 240  # likewise
+LINES = 100  # likewise
 REPLY_POINTS_MAX = 200_000
 FINER_POINTS_MAX = 100_000  # from all hosts together
 TARGETS_MAX = 1_000
@@ -138,7 +140,8 @@ def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span
     since_ms = request.since_unix_ms or until_ms - (request.last_ms or LAST_MS)
     if since_ms >= until_ms:
         raise Refused("the range must start in the past, and before it ends")
-    now, end = now_unix_ms // TICK_MS, -(-until_ms // TICK_MS)
+    now = now_unix_ms // TICK_MS
+    end = -(-until_ms // TICK_MS)
     start = max(since_ms // TICK_MS, now - KEPT_TICKS, 0)
     if start >= end:
         raise Refused(f"history is kept for {KEPT_TICKS // DAY_TICKS} days, and the range ends before that")
@@ -225,7 +228,8 @@ def _current_node_ids(store: Store, kind: int, owners: Mapping[str, Owner]) -> I
 
 def reply_of(question: HistoryQuery, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
     """Builds the reply. `hosts` has the names of the hosts that measured each line."""
-    span, units = question.span, UNITS[question.kind]
+    span = question.span
+    units = UNITS[question.kind]
     reply = history.ReadHistoryReply(
         start_unix_ms=span.start * TICK_MS, step_ms=span.width * TICK_MS, points=span.cells
     )

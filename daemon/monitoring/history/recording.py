@@ -66,7 +66,8 @@ class RouteRates:
     def values(self, counted: tuple[float, Mapping[Flow, Counts]] | None, service_ids: Mapping[str, str]) -> Values:
         """Yields route rates. `counted` is (monotonic seconds, counters); `service_ids` is keyed by the proxy's
         names."""
-        before, self._before = self._before, counted
+        before = self._before
+        self._before = counted
         if before is None or counted is None or counted[0] <= before[0]:
             return
         seconds = counted[0] - before[0]

@@ -85,9 +85,12 @@ class Series:
             each = width // own.width
             ends = range(each - (own.start - span.start) // own.width, own.cells + each, each)
             cells = [slice(max(end - each, 0), end) for end in ends]
-            totals, peaks = [sum(self.totals[one]) for one in cells], [max(self.peaks[one]) for one in cells]
+            totals = [sum(self.totals[one]) for one in cells]
+            peaks = [max(self.peaks[one]) for one in cells]
         else:
-            each, (means, highest), counts = own.width // width, self.points(), _counts(measured, span)
+            each = own.width // width
+            (means, highest) = self.points()
+            counts = _counts(measured, span)
             totals = [means[index // each] * count if count else 0.0 for index, count in enumerate(counts)]
             peaks = [highest[index // each] if count else 0.0 for index, count in enumerate(counts)]
         return Series(span, array("f", totals), array("f", peaks), measured)
@@ -108,7 +111,8 @@ class Series:
 
     def overlay(self, newer: Series) -> None:
         """Overwrites the cells that `newer` has measured. It must have the same width and lie within this span."""
-        width, shift = self.span.width, newer.span.start - self.span.start
+        width = self.span.width
+        shift = newer.span.start - self.span.start
         replaced = 0
         for index, count in enumerate(_counts(newer.measured, newer.span)):
             if count:

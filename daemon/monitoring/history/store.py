@@ -88,7 +88,8 @@ class HistoryStore:
     """Stores history and never raises for disk errors: unwritten data is lost when the fine period or daemon ends."""
 
     def __init__(self, path: Path, layout: Layout) -> None:
-        self.path, self.layout = path, layout
+        self.path = path
+        self.layout = layout
         self._database: sqlite3.Connection | None = None
         self._period: Span | None = None
         self._open: Lines = {}  # of `_period`
@@ -138,7 +139,8 @@ class HistoryStore:
         """Merges lines into the open period, and returns those that fit."""
         period = self.layout.fine.period(span.start)
         if period != self._period:
-            self._period, self._open = period, {}
+            self._period = period
+            self._open = {}
         taken = {}
         for key, line in lines.items():
             room = PARTS_UNTIL_LINES if key.part else LINES_MAX
@@ -179,12 +181,14 @@ class HistoryStore:
 
     def _pieces(self, span: Span, until: int, choice: LineFilter) -> Iterator[tuple[Key, Line]]:
         """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
-        fine, coarse = self.layout.fine, self.layout.coarse
+        fine = self.layout.fine
+        coarse = self.layout.coarse
         self._connect()
         periods = set(self._periods(fine, span)) if span.width < coarse.width else set()
         if self._period is not None and self._period.start < span.end and self._period.end > span.start:
             periods.add(self._period)
-        rest, start = [], span.start
+        rest = []
+        start = span.start
         for period in sorted(periods):
             rest.append((start, min(period.start, until)))
             start = period.end
@@ -214,9 +218,11 @@ class HistoryStore:
         query = "SELECT kind, owner, part, series FROM lines WHERE width = ? AND start = ?"
         values: list[object] = [period.width, period.start]
         if choice.kind is not None:
-            query, values = f"{query} AND kind = ?", [*values, choice.kind]
+            query = f"{query} AND kind = ?"
+            values = [*values, choice.kind]
             if len(choice.owner_ids) == 1:
-                query, values = f"{query} AND owner = ?", [*values, *choice.owner_ids]
+                query = f"{query} AND owner = ?"
+                values = [*values, *choice.owner_ids]
         for kind, owner_id, part, packed in self._select(query, *values):
             if choice.takes(key := Key(kind, owner_id, part)):
                 yield key, _unpacked(packed, period, choice.metrics)
@@ -304,7 +310,8 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
     (size_bytes,) = database.execute(
         "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", where
     ).fetchone()
-    whole, rows = {}, []
+    whole = {}
+    rows = []
     for key, newer in sorted(lines.items(), key=lambda item: bool(item[0].part)):
         query = "SELECT series FROM lines WHERE width = ? AND start = ? AND kind = ? AND owner = ? AND part = ?"
         before = database.execute(query, (*where, *key)).fetchone()
@@ -323,7 +330,8 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
 
 
 def _prune(database: sqlite3.Connection, tier: Tier) -> None:
-    periods_max, size_bytes = tier.kept_ticks // (tier.width * PERIOD_CELLS) + 1, 0
+    periods_max = tier.kept_ticks // (tier.width * PERIOD_CELLS) + 1
+    size_bytes = 0
     newest_first = "SELECT start, bytes FROM periods WHERE width = ? ORDER BY written DESC"
     for index, (start, own_bytes) in enumerate(database.execute(newest_first, [tier.width]).fetchall()):
         size_bytes += own_bytes

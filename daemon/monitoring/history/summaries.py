@@ -33,7 +33,8 @@ def _zone(node: Node) -> str:
 
 def next_span(kept_until: int, first: int, recorded_until: int) -> Span | None:
     """Returns the next span to send to a replica host, or None if it is current. No data is older than `first`."""
-    fine, coarse = SUMMARY.fine, SUMMARY.coarse
+    fine = SUMMARY.fine
+    coarse = SUMMARY.coarse
     end = recorded_until - recorded_until % fine.width
     if kept_until > end:  # the clock was set back
         kept_until = end - fine.width

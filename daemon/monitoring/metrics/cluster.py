@@ -51,7 +51,8 @@ class ClusterMetrics:
     async def refresh(self) -> None:
         store = self._voter.store
         if not self._leads():
-            self._revision, self._samples = -1, {}
+            self._revision = -1
+            self._samples = {}
         elif (revision := store.revision) != self._revision:
             samples = defaultdict(list)
             async for service, tasks in with_tasks(store, list(store.table(objects.Service))):
@@ -61,7 +62,8 @@ class ClusterMetrics:
                 for name, sample in found(store):
                     samples[name].append(sample)
                 await trio.lowlevel.checkpoint()
-            self._revision, self._samples = revision, samples
+            self._revision = revision
+            self._samples = samples
 
     def __call__(self) -> list[Family]:
         if not self._leads():
@@ -110,7 +112,8 @@ def _of_service(service: objects.Service, tasks: list[objects.Task]) -> Found:
 def _of_hosts(store: Store) -> Found:
     voters = []
     for node in store.table(objects.Node):
-        labels, up = {"host": node.meta.name}, node.state == objects.NODE_STATE_READY
+        labels = {"host": node.meta.name}
+        up = node.state == objects.NODE_STATE_READY
         held_back = node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
         yield "cluster_host_up", Sample(labels, up)
         yield "cluster_host_active", Sample(labels, not held_back)

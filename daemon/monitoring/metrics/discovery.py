@@ -30,7 +30,8 @@ def _host_address(store: Store, node: objects.Node) -> str:
 
 async def host_targets(store: Store, visible: Visible) -> list[Group]:
     """Returns the hosts' targets, including hosts that are down, so that Prometheus' `up` metric shows them."""
-    groups, cluster = [], cluster_of(store).meta.name
+    groups = []
+    cluster = cluster_of(store).meta.name
     for number, node in enumerate(list(store.table(objects.Node))):
         if number % TASKS_AT_ONCE_MAX == 0:
             await trio.lowlevel.checkpoint()
@@ -54,8 +55,10 @@ async def service_targets(store: Store, visible: Visible, boundary: FaultBoundar
 
 
 def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.Task]) -> list[Group]:
-    groups, cluster = [], cluster_of(store).meta.name
-    served, name = service.spec.metrics, service.meta.name
+    groups = []
+    cluster = cluster_of(store).meta.name
+    served = service.spec.metrics
+    name = service.meta.name
     common = {CLUSTER_LABEL: cluster, "tenant": tenant_of(service), "app": service.app, "service": name}
     common |= {"__metrics_path__": without_query(served.path) or METRICS_PATH}
     common |= {f"__param_{key}": value for key, value in query_parameters(served.path)[0].items()}

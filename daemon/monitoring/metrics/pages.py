@@ -41,7 +41,8 @@ async def _discover(voter: VoterContext | None, targets: Targets, visible: Visib
     """Returns the targets as JSON, even without a majority, so that a starting Prometheus has hosts to scrape."""
     if voter is None:
         raise Refused("this host is a worker; ask a voter for service discovery", Kind.NOT_FOUND)
-    groups, pieces = await targets(voter.store, visible), []
+    groups = await targets(voter.store, visible)
+    pieces = []
     for start in range(0, len(groups), TASKS_AT_ONCE_MAX):
         pieces.append(json.dumps(groups[start : start + TASKS_AT_ONCE_MAX])[1:-1])
         await trio.lowlevel.checkpoint()

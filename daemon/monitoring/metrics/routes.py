@@ -32,7 +32,8 @@ def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, st
     durations: list[Sample] = []
     for flow, each in sorted(counts.items()):
         service, route, caller = flow
-        labels, owner = {"service": service, "route": route, "caller": caller}, _owner(service)
+        labels = {"service": service, "route": route, "caller": caller}
+        owner = _owner(service)
         if caller != INGRESS and _owner(caller).tenant != owner.tenant:
             owner = Owner()  # it names two tenants
         requests += [Sample({**labels, "status": name}, count, "", owner) for name, count in each.by_class.items()]

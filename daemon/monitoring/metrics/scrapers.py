@@ -74,8 +74,11 @@ class Scrapers:
         voters: Callable[[], Sequence[Leader]],
     ) -> None:
         """`store` returns None on a host without a vote. `voters` returns the voters to ask then, in order."""
-        self._identity, self._revocations, self._store = identity, revocations, store
-        self._peers, self._voters = peers, voters
+        self._identity = identity
+        self._revocations = revocations
+        self._store = store
+        self._peers = peers
+        self._voters = voters
         self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
         self._wrong = AttemptLimiter(WRONG_PER_MINUTE_MAX, 60_000, CACHED_MAX)
 
@@ -113,7 +116,8 @@ class Scrapers:
         return CheckScraperRequest(kind=peer.kind.value, name=peer.name)
 
     async def _check_cached(self, asked: CheckScraperRequest, address: str) -> CheckScraperReply:
-        key, now_s = (asked.kind, asked.name, tickets.digest(asked.secret)), trio.current_time()
+        key = (asked.kind, asked.name, tickets.digest(asked.secret))
+        now_s = trio.current_time()
         since_s, known = self._known.get(key, (now_s, None))
         if known is not None and now_s - since_s < FRESH_S:
             return known

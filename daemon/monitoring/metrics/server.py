@@ -50,7 +50,11 @@ class MetricsServer:
     def __init__(
         self, identity: Identity, sockets: Sockets, admit: Admit, pages: Mapping[str, Page], opened: Callable[[], None]
     ) -> None:
-        self._identity, self._sockets, self._admit, self._pages, self._opened = identity, sockets, admit, pages, opened
+        self._identity = identity
+        self._sockets = sockets
+        self._admit = admit
+        self._pages = pages
+        self._opened = opened
         self._tls: tuple[int, ssl.SSLContext] | None = None  # with the identity's generation
         self._open = Connections(JoinPortLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
         self._limiter = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)

@@ -60,7 +60,8 @@ class UsageMetrics:
     """Reads the kernel's counters at each scrape: rates over samples of varying age would be uneven."""
 
     def __init__(self, collector: UsageCollector, view: HostView) -> None:
-        self._collector, self._view = collector, view
+        self._collector = collector
+        self._view = view
         self._sample: UsageSample | None = None
         self._services: dict[tuple[str, str, str], _Totals] = {}
         collector.subscribe(self._count)

@@ -52,7 +52,9 @@ async def newest_events(
 ) -> tuple[list[tuple[EventPosition, objects.Event]], EventPosition | None]:
     """Returns up to `count` events that the caller may see, and the position to continue from (None at the end)."""
     found: list[tuple[EventPosition, objects.Event]] = []
-    wanted, looked_at, step = events_of_caller(access, wanted), 0, count + 1
+    wanted = events_of_caller(access, wanted)
+    looked_at = 0
+    step = count + 1
     while looked_at < max(EXAMINED_MAX, 2 * count):
         events, start = await archive.read(wanted, start, step, newest_first=True)
         found += [each async for each in Yielder(events) if may_see_event(store, access, each[1])]
@@ -60,7 +62,8 @@ async def newest_events(
             return found[:count], found[count - 1][0]
         if start is None:
             break
-        looked_at, step = looked_at + min(step, archive.READ_MAX), archive.READ_MAX
+        looked_at = looked_at + min(step, archive.READ_MAX)
+        step = archive.READ_MAX
     return found, start
 
 
@@ -104,12 +107,16 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
     store = index.store
     await index.catch_up()
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
-    page, terms, looked_at, last_key = SummaryPage(), search_terms(query), 0, ""
+    page = SummaryPage()
+    terms = search_terms(query)
+    looked_at = 0
+    last_key = ""
     async for key, identifier in Yielder(_records_after(index, query.after)):
         if len(page.rows) == limit_of(query) or looked_at == EXAMINED_MAX:
             page.next = last_key
             break
-        looked_at, last_key = looked_at + 1, key
+        looked_at = looked_at + 1
+        last_key = key
         record = store.get(AuditRecord, identifier)
         if record is None or (query.problems and record.outcome == record.OUTCOME_ALLOWED):
             continue

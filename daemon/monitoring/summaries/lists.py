@@ -40,9 +40,12 @@ class ListBuilder:
     """Builds lists for one reply to one caller. Seeing a service implies seeing its tasks, so they are not checked."""
 
     def __init__(self, store: Store, tallies: Tallies, health: Health, leader_id: str) -> None:
-        self.store, self.tallies, self.leader_id = store, tallies, leader_id
+        self.store = store
+        self.tallies = tallies
+        self.leader_id = leader_id
         self.problems = RowProblems(store, health)
-        self._tasks, self._urls = unfiltered(store).table(objects.Task), Urls(store)
+        self._tasks = unfiltered(store).table(objects.Task)
+        self._urls = Urls(store)
 
     @cached_property
     def services(self) -> dict[str, objects.Service]:
@@ -69,7 +72,9 @@ class ListBuilder:
             }[query.kind]
             matches = await matching(query)
             total = len(matches)
-        page, limit, after = SummaryPage(total=total), limit_of(query), query.after
+        page = SummaryPage(total=total)
+        limit = limit_of(query)
+        after = query.after
         first = heapq.nsmallest(limit + 1, (each for each in matches if each[0] > after), key=lambda each: each[0])
         async for key, make_row in Yielder(first[:limit]):
             page.rows.append(make_row())
@@ -93,7 +98,8 @@ class ListBuilder:
 
     async def _nodes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        terms, node_id = search_terms(query), self._node_id(query)
+        terms = search_terms(query)
+        node_id = self._node_id(query)
         async for node in Yielder(self._named(objects.Node, query)):
             meta = node.meta
             if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
@@ -119,14 +125,16 @@ class ListBuilder:
                 continue
             if query.rolling and service.rollout.state in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE):
                 continue
-            name, image = f"{service.app}/{meta.name}", service.spec.container.image
+            name = f"{service.app}/{meta.name}"
+            image = service.spec.container.image
             if not terms or contains_terms(terms, name, meta.id, image, *_labels(meta)):
                 found.append((_key(service), partial(self._service_row, service)))
         return found
 
     async def _volumes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        terms, node_id = search_terms(query), self._node_id(query)
+        terms = search_terms(query)
+        node_id = self._node_id(query)
         async for volume in Yielder([*filter(is_listed, self._named(objects.Volume, query))]):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
@@ -155,7 +163,9 @@ class ListBuilder:
             if query.app in ("", service.app) and query.service in ("", service.meta.name)
         )
         matches: list[Match] = []
-        total, terms, after = 0, search_terms(query), query.after
+        total = 0
+        terms = search_terms(query)
+        after = query.after
         async for prefix, service in Yielder(services):
             tally = self.tallies.of(service)
             if query.problems and not tally.troubled_count:
@@ -188,7 +198,8 @@ class ListBuilder:
             return False
         if not terms:
             return True
-        meta, host = task.meta, self._node_name(task.node_id)
+        meta = task.meta
+        host = self._node_name(task.node_id)
         return contains_terms(
             terms, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image
         )
@@ -245,7 +256,8 @@ class ListBuilder:
         return _row(app, problem, state=self.problems.state(parts), app_summary=details)
 
     def _service_row(self, service: objects.Service) -> Summary:
-        tally, problem = self.tallies.of(service), self.problems.worst(service)
+        tally = self.tallies.of(service)
+        problem = self.problems.worst(service)
         details = summaries.ServiceSummary(
             kind=service.spec.kind,
             image=service.spec.container.image,

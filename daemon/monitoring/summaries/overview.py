@@ -16,7 +16,8 @@ NODE_PROBLEMS_MAX = 20  # where there are others too: a lost rack must not hide 
 
 async def overview_of(lists: ListBuilder) -> Overview:
     """Returns the overview without its recent changes, which come from the events."""
-    store, overview = lists.store, Overview()
+    store = lists.store
+    overview = Overview()
     counts = overview.counts
     overview.cluster = next((cluster.meta.name for cluster in store.table(objects.Cluster)), "")
     async for node in Yielder(store.table(objects.Node)):

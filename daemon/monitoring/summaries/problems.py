@@ -29,7 +29,9 @@ class RowProblems:
     """Gives each row of one caller's lists its state and its worst problem."""
 
     def __init__(self, store: Store, health: Health) -> None:
-        self._store, self._health, self._visible = store, health, VisibleProblems(store, health)
+        self._store = store
+        self._health = health
+        self._visible = VisibleProblems(store, health)
 
     def state(self, subjects: Iterable[Any]) -> HealthState.ValueType:
         found = (each for subject in subjects for each in self._health.of(subject.meta.id))
@@ -51,7 +53,8 @@ class RowProblems:
                 yield worst
 
     def entry(self, problem: Problem) -> Entry:
-        subject, task = problem.subject, problem.task or objects.Task()
+        subject = problem.subject
+        task = problem.task or objects.Task()
         return Entry(
             kind=kind_of(problem),
             id=subject.meta.id,

@@ -51,7 +51,8 @@ class Tallies:
     def _forget_changed(self) -> None:
         if self._revision == self._store.revision:
             return
-        batch, self._revision = self._changes.take(), self._store.revision
+        batch = self._changes.take()
+        self._revision = self._store.revision
         if batch.resync:
             self._known.clear()
         for change in batch.changes:
@@ -63,7 +64,8 @@ class Tallies:
 
 
 def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
-    tally, generation = Tally(desired_running_count(service, tasks), task_count=len(tasks)), service.generation
+    tally = Tally(desired_running_count(service, tasks), task_count=len(tasks))
+    generation = service.generation
     for task in tasks:
         status = task.status
         if status.state == objects.TASK_STATE_RUNNING and task.desired == objects.DESIRED_STATE_RUNNING:

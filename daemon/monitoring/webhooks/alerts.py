@@ -51,9 +51,12 @@ class AlertSender:
         self._changed.set()
 
     async def _serve(self, webhook_id: str) -> None:
-        store, failures, repeat_at_s = self._context.store, 0, 0.0
+        store = self._context.store
+        failures = 0
+        repeat_at_s = 0.0
         while (webhook := store.get(Webhook, webhook_id)) is not None:
-            changed, repeats = self._changed.next, webhook.type == Webhook.TYPE_ALERTMANAGER
+            changed = self._changed.next
+            repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
             repeat = repeats and trio.current_time() >= repeat_at_s
             found = due(store, webhook, clock.unix_ms(), repeat)
             if found.messages:
@@ -61,7 +64,8 @@ class AlertSender:
                     await self._back_off(webhook, failure, failures)
                     failures += 1
                     continue
-                failures, repeat_at_s = 0, trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
+                failures = 0
+                repeat_at_s = trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
                 continue
             wake_at_s = math.inf if found.again_ms is None else trio.current_time() + found.again_ms / 1000
             with trio.move_on_at(repeat_at_s if repeats and not repeat else wake_at_s):
@@ -70,7 +74,9 @@ class AlertSender:
 
     async def _send_all(self, webhook: Webhook, repeat: bool) -> DeliveryResult | None:
         """Sends the due messages and returns the last failure, if any. A rejected message does not block the others."""
-        context, tried, failures = self._context, set[str](), list[DeliveryResult]()
+        context = self._context
+        tried = set[str]()
+        failures = list[DeliveryResult]()
         while len(failures) < REFUSALS_MAX and not any(each.again for each in failures):
             try:
                 store = await context.current_store()  # a leader that was replaced must not send it too

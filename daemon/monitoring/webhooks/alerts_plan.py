@@ -79,14 +79,16 @@ def _lacks_notice(store: Store, webhook: Webhook, alert: Alert) -> bool:
 
 def _new_notice(webhook: Webhook, alert: Alert) -> Notice:
     notice = Notice(webhook_id=webhook.meta.id, alert=alert)
-    notice.meta.id, notice.meta.format = _notice_id(webhook, alert), 1
+    notice.meta.id = _notice_id(webhook, alert)
+    notice.meta.format = 1
     for name in ("reason", "advice", "log_lines"):
         notice.alert.ClearField(name)
     return notice
 
 
 def _is_needed(store: Store, notice: Notice, now_unix_ms: int) -> bool:
-    webhook, alert = store.get(Webhook, notice.webhook_id), store.get(Alert, notice.alert.meta.id)
+    webhook = store.get(Webhook, notice.webhook_id)
+    alert = store.get(Alert, notice.alert.meta.id)
     if webhook is None or notice.sent_unix_ms:
         return webhook is not None
     if alert is None or alert.state == Alert.STATE_FIRING:
@@ -123,7 +125,8 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
             groups.pop(group_of(alert), None)
         if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
             explained[alert.explained_by].append(alert)
-    messages, waits_ms = [], []
+    messages = []
+    waits_ms = []
     for members in groups.values():
         alerts = sort_alerts(alert for _, alert in members)
         firing = [each for each in alerts if each.state == Alert.STATE_FIRING]
@@ -146,7 +149,8 @@ def _has_changed(notice: Notice, alert: Alert) -> bool:
 
 def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
     if webhook.type == Webhook.TYPE_ALERTMANAGER:
-        size, messages = ALERTMANAGER_GROUPS_MAX, sorted(messages, key=lambda each: bool(each.firing))
+        size = ALERTMANAGER_GROUPS_MAX
+        messages = sorted(messages, key=lambda each: bool(each.firing))
     elif webhook.type in _FOR_PROGRAMS or len(messages) <= SEPARATE_MESSAGES_MAX:
         return messages
     else:
@@ -173,7 +177,8 @@ def plan_delivered(draft: Draft, webhook: Webhook, message: Message) -> None:
         is_repetition = notice is not None and notice.sent_unix_ms and notice.alert.severity == alert.severity
         if not (is_repetition and webhook.type == Webhook.TYPE_ALERTMANAGER):
             after = deepcopy(notice) or _new_notice(webhook, alert)  # it may have been silenced on its way
-            after.sent_unix_ms, after.alert.severity = draft.now_unix_ms, alert.severity
+            after.sent_unix_ms = draft.now_unix_ms
+            after.alert.severity = alert.severity
             (draft.create if notice is None else draft.update)(after)
 
 

@@ -48,7 +48,9 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
         opened = {name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
     except Refused as refused:
         return DeliveryResult(refused.message)
-    store, url, password = context.store, opened["sealed_url"].decode(), opened["sealed_password"]
+    store = context.store
+    url = opened["sealed_url"].decode()
+    password = opened["sealed_password"]
     cluster = next((each.meta.name for each in store.table(objects.Cluster)), "")
     template, headers = (opened[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
     envelope = Envelope(webhook, url, cluster, clock.unix_ms(), template, headers_in(headers))
@@ -87,7 +89,8 @@ async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Gu
     await trio.to_thread.run_sync(importlib.import_module, f"{__package__}.mail")
     from daemon.monitoring.webhooks import mail
 
-    webhook, (subject, text) = envelope.webhook, mail_text(message, envelope.cluster)
+    webhook = envelope.webhook
+    (subject, text) = mail_text(message, envelope.cluster)
     return await mail.send(
         mail.Server(envelope.url, webhook.user, password, webhook.ca_pem),
         mail.Mail(webhook.sender, webhook.recipients, subject, text, message.id(webhook.meta.id), envelope.now_unix_ms),

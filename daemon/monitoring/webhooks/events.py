@@ -115,9 +115,13 @@ class AuditSender:
         return webhook_loop("audit webhooks", self._context.store, lambda each: AUDIT in each.events, self._send_all)
 
     async def _send_all(self, webhook_id: str) -> None:
-        context, index, revision, failures = self._context, self._index, 0, 0
+        context = self._context
+        index = self._index
+        revision = 0
+        failures = 0
         while (webhook := context.store.get(Webhook, webhook_id)) is not None:
-            added, revision = index.added.next, max(revision, webhook.audit_revision)
+            added = index.added.next
+            revision = max(revision, webhook.audit_revision)
             page = index.page(revision, functools.partial(wants_record, webhook))
             if page.records:
                 answer = await deliver(context, webhook, Message(records=page.records))
@@ -126,7 +130,8 @@ class AuditSender:
                     await trio.sleep(answer.wait_s(AUDIT_RETRY_WAITS_S, failures))
                     failures += 1
                     continue
-            revision, failures = page.revision, 0
+            revision = page.revision
+            failures = 0
             if not index.has_more(revision):
                 await added.wait()
             await trio.sleep(AUDIT_GATHER_S if len(page.records) in range(1, PAGE_RECORDS) else 0)

@@ -148,7 +148,8 @@ def _slack(message: Message, envelope: Envelope) -> Request:
 
 def _discord(message: Message, envelope: Envelope) -> Request:
     """Builds the Discord request. Without `wait`, Discord reports success for a message that it then drops."""
-    url, text = urlsplit(envelope.url), _with_title(message, envelope, _DISCORD)
+    url = urlsplit(envelope.url)
+    text = _with_title(message, envelope, _DISCORD)
     query = url.query if "wait=" in url.query else f"{url.query}&wait=true".lstrip("&")
     body = {"content": text, "allowed_mentions": {"parse": []}, "flags": _DISCORD_NO_EMBEDS}
     return _as_json(url._replace(query=query).geturl(), body)
@@ -210,7 +211,8 @@ def _rfc_3339(unix_ms: int) -> str:
 
 
 def _template(message: Message, envelope: Envelope) -> Request:
-    first, message_id = next(iter(message.alerts), Alert()), message.id(envelope.webhook.meta.id)
+    first = next(iter(message.alerts), Alert())
+    message_id = message.id(envelope.webhook.meta.id)
     values = Placeholders(
         status=message.status,
         title=_inert(message.title(envelope.cluster)),

@@ -28,7 +28,8 @@ class Heartbeats:
 
     async def _serve(self, webhook_id: str) -> None:
         while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
-            began_s, interval_s = trio.current_time(), webhook.interval_ms / 1000
+            began_s = trio.current_time()
+            interval_s = webhook.interval_ms / 1000
             answer = await self._beat(webhook)
             if answer.problem != webhook.problem:
                 await record_outcome(self._context, webhook, answer.problem)

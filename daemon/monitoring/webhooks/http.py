@@ -57,7 +57,8 @@ async def post(
         return DeliveryResult(f"{error}; create the webhook again")
     except (AddressRefused, http_client.NoResponse) as error:
         return DeliveryResult(str(error), again=isinstance(error, http_client.NoResponse))
-    again, said = response.status in (408, 429) or response.status >= 500, response.body.decode(errors="replace")
+    again = response.status in (408, 429) or response.status >= 500
+    said = response.body.decode(errors="replace")
     wait_s = retry_after_s(response.retry_after, said, clock.unix_ms()) if again else 0.0
     return DeliveryResult(response.problem, again, wait_s, status=f"status {response.status}", said=said)
 

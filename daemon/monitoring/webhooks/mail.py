@@ -57,7 +57,8 @@ class Server:
 
 async def send(server: Server, mail: Mail, refused: Guard) -> DeliveryResult:
     """Makes one attempt to send the mail."""
-    host, port = urlsplit(server.url).hostname or "", port_of(server.url)
+    host = urlsplit(server.url).hostname or ""
+    port = port_of(server.url)
     try:
         with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, refused), port) as connection:
             try:
@@ -92,7 +93,9 @@ class _Session(smtplib.SMTP):
 
     def __init__(self, connection: socket.socket, host: str, own_name: str) -> None:
         super().__init__(local_hostname=own_name)
-        self.sock, self._host, self._lines = connection, host, 0
+        self.sock = connection
+        self._host = host
+        self._lines = 0
 
     def getreply(self) -> tuple[int, bytes]:
         if self.file is None and self.sock is not None:
@@ -109,7 +112,8 @@ class _Session(smtplib.SMTP):
 
 class _Declined(Exception):
     def __init__(self, what: str, reply: tuple[int, bytes]) -> None:
-        self.what, (self.code, self.said) = what, reply
+        self.what = what
+        (self.code, self.said) = reply
 
 
 def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, bytes]:
@@ -120,7 +124,8 @@ def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, byte
 
 def _run_session(connection: socket.socket, server: Server, mail: Mail) -> DeliveryResult:
     """Runs the SMTP session, blocking. Raises OSError."""
-    parts, own_name = urlsplit(server.url), socket.gethostname()
+    parts = urlsplit(server.url)
+    own_name = socket.gethostname()
     host = parts.hostname or ""
     if "." not in own_name or own_name.startswith("localhost") or not own_name.isascii():  # which relays refuse
         own_name = mail.sender.rpartition("@")[2]
@@ -160,7 +165,8 @@ def _log_in(session: _Session, server: Server) -> str:
 
     smtplib's own login accepts only ASCII, and tries a wrong password several times.
     """
-    offered, user = session.esmtp_features.get("auth", "").upper().replace("=", " ").split(), server.user.encode()
+    offered = session.esmtp_features.get("auth", "").upper().replace("=", " ").split()
+    user = server.user.encode()
     if not isinstance(session.sock, ssl.SSLSocket):
         return "gets no password without TLS"
     if "PLAIN" in offered:

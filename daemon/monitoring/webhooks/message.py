@@ -16,7 +16,9 @@ from spec.audit import record_line
 from spec.formatting import duration_text, plural
 from spec.kinds import shortened
 
-FIRING, RESOLVED, EVENT = "firing", "resolved", "event"
+FIRING = "firing"
+RESOLVED = "resolved"
+EVENT = "event"
 TITLE_CHARACTERS_MAX = 160
 LINE_CHARACTERS_MAX = 400
 AFFECTED_NAMES_MAX = 10

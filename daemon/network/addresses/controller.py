@@ -29,7 +29,8 @@ from spec.cluster_address import parse_env_file
 
 logger = logging.getLogger(__name__)
 
-HOOK_S_MAX, READ_HOOK_S_MAX = 60.0, 15.0
+HOOK_S_MAX = 60.0
+READ_HOOK_S_MAX = 15.0
 PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
 REGION_TIMEOUT_S = 10.0
 POLL_INTERVAL_S_MAX = 60.0
@@ -40,7 +41,9 @@ LastContact = Callable[[str], float | None]  # by a region's id: when it last an
 
 class AddressController:
     def __init__(self, voter: VoterContext, run_hook: RunHook, last_contact_s: LastContact) -> None:
-        self._voter, self._run_hook, self._last_contact_s = voter, run_hook, last_contact_s
+        self._voter = voter
+        self._run_hook = run_hook
+        self._last_contact_s = last_contact_s
 
     def loop(self) -> Loop:
         return Loop("cluster addresses", POLL_INTERVAL_S_MAX, self._work, wakes=changes_to("addresses"))
@@ -74,11 +77,15 @@ class _AddressWorker:
         self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, last_contact_s: LastContact
     ) -> None:
         self.changed = trio.Event()
-        self._voter, self._run_hook, self._last_contact_s = voter, run_hook, last_contact_s
+        self._voter = voter
+        self._run_hook = run_hook
+        self._last_contact_s = last_contact_s
         self._address = address
         self._status = AddressStatus()  # as it is to be stored
         self._status.CopyFrom(address.status)
-        self._hosts, self._regions, self._hook_schedule = HostSelector(), OtherRegions(address.dns_name), HookSchedule()
+        self._hosts = HostSelector()
+        self._regions = OtherRegions(address.dns_name)
+        self._hook_schedule = HookSchedule()
         self._heartbeat_needed = trio.Event()
 
     async def run(self) -> None:
@@ -118,7 +125,9 @@ class _AddressWorker:
         return list(self._status.hosts)
 
     def _refresh_dns_records(self, store: Store) -> list[str]:
-        address, status, regions = self._address, self._status, self._regions
+        address = self._address
+        status = self._status
+        regions = self._regions
         chosen = self._hosts.choose(store, address, trio.current_time())
         self._set_hosts([store.table(objects.Node).by_id()[each] for each in chosen])
         status.addresses[:] = of_family((each for found in chosen.values() for each in found), address)
@@ -142,7 +151,8 @@ class _AddressWorker:
         return last_contact_s is not None and trio.current_time() - last_contact_s < REGION_TIMEOUT_S
 
     async def _publish(self, wanted: list[str]) -> None:
-        address, status = self._address, self._status
+        address = self._address
+        status = self._status
         verb = ("assign", address.ip) if address.ip else ("set", f"{address.dns_name}.")
         try:
             await self._hook([*verb, *wanted], HOOK_S_MAX)
@@ -175,11 +185,10 @@ class _AddressWorker:
 
     async def _exchange_heartbeats(self) -> None:
         """Writes this region's TXT heartbeat and reads those of silent regions. Raises HookFailed."""
-        dns_name, regions = self._address.dns_name, self._regions
-        own, heartbeat = (
-            heartbeat_name(dns_name, cluster_of(self._voter.store).region),
-            heartbeat_of(new_id(), self._status.addresses),
-        )
+        dns_name = self._address.dns_name
+        regions = self._regions
+        own = heartbeat_name(dns_name, cluster_of(self._voter.store).region)
+        heartbeat = heartbeat_of(new_id(), self._status.addresses)
         began_s = trio.current_time()
         await self._hook(["set-txt", own, *heartbeat], HOOK_S_MAX)
         write_s = trio.current_time() - began_s

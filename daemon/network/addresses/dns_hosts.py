@@ -36,7 +36,8 @@ class HostSelector:
 
     def choose(self, store: Store, address: ClusterAddress, now_s: float) -> dict[str, list[str]]:
         """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
-        allowed, listed = allowed_hosts(address), set(address.status.host_ids)
+        allowed = allowed_hosts(address)
+        listed = set(address.status.host_ids)
         up = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
         self._track_health(store, listed, {node.meta.id for node in up if not proxy_fails(node)}, now_s)
         # A proxy that reports an error may still serve its last configuration, which is better than nothing.

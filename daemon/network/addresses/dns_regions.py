@@ -60,10 +60,14 @@ class OtherRegions:
 
     def follow(self, regions: Iterable[Region], is_heard: Callable[[str], bool]) -> None:
         """Updates the peers from stored regions. `is_heard` tells by id whether one answered this leader recently."""
-        before, self._peers = self._peers, {}
-        self.silent, self.passive, self.needs_heartbeat = [], [], False
+        before = self._peers
+        self._peers = {}
+        self.silent = []
+        self.passive = []
+        self.needs_heartbeat = False
         for region in sorted(regions, key=lambda each: each.meta.name):
-            name, report = region.meta.name, region.report
+            name = region.meta.name
+            report = region.report
             if region.state == Region.STATE_SILENT:
                 self._peers[name] = before.get(name, _Peer())
                 self.silent.append(name)
@@ -84,13 +88,16 @@ class OtherRegions:
             return False
         if peer.note != frozenset(note):
             if peer.note is not None and note:
-                peer.addresses, peer.dark = _checked(sorted(note)), False
-            peer.note, peer.note_since_s = frozenset(note), now_s
+                peer.addresses = _checked(sorted(note))
+                peer.dark = False
+            peer.note = frozenset(note)
+            peer.note_since_s = now_s
         return not peer.dark and now_s - peer.note_since_s >= ROUNDS_UNTIL_DARK * max(HEARTBEAT_EVERY_S, write_s)
 
     def leave_out(self, name: str) -> None:
         if name in self.silent:
-            self._peers[name].addresses, self._peers[name].dark = [], True
+            self._peers[name].addresses = []
+            self._peers[name].dark = True
 
     def on_hook_failure(self, now_s: float) -> None:
         """Restarts the peers' timeouts after a DNS failure, which may have kept them from writing their notes too."""

@@ -8,7 +8,8 @@ from proto.process.backoff import Backoff
 
 CONFIRM_S = 30.0  # after a change: a request of the last leader, or of another region, may have arrived later
 REPEAT_S = 300.0  # repairs what was changed by hand
-RETRY_S_MIN, RETRY_S_MAX = 2.0, 120.0
+RETRY_S_MIN = 2.0
+RETRY_S_MAX = 120.0
 
 
 class HookSchedule:
@@ -17,7 +18,8 @@ class HookSchedule:
     def __init__(self) -> None:
         self._tried: Sequence[str] | None = None
         self._done: Sequence[str] | None = None
-        self._next_s, self._backoff = 0.0, Backoff(RETRY_S_MIN, RETRY_S_MAX)
+        self._next_s = 0.0
+        self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
 
     def due_at_s(self, wanted: Sequence[str]) -> float:
         """Returns when to run next: never for an empty list, and at once for a changed one, even during a backoff."""

@@ -38,8 +38,10 @@ from storage.errors import StorageFailure
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 1.0  # while a service uses the proxy
-FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX = 0.1, 15.0
-ROUTES_WAIT_S_MAX, CROSSINGS_WAIT_S_MAX = 60.0, 5.0
+FETCH_BACK_OFF_S_MIN = 0.1
+FETCH_BACK_OFF_S_MAX = 15.0
+ROUTES_WAIT_S_MAX = 60.0
+CROSSINGS_WAIT_S_MAX = 5.0
 
 
 class ProxyAgent:
@@ -56,17 +58,24 @@ class ProxyAgent:
     ) -> None:
         self.error = ""
         self.traffic = Traffic(settings, reports)
-        self._settings, self._view, self._reports = settings, view, reports
+        self._settings = settings
+        self._view = view
+        self._reports = reports
         self._secrets = ProxySecretCache(settings, sources, copies)
         self._desired = ProxyView(view, node_id, self._secrets.get)
-        self._open_proxy, self._silent_hosts = open_proxy, silent_hosts
+        self._open_proxy = open_proxy
+        self._silent_hosts = silent_hosts
         self._proxy: Proxy | None = None
-        self._planner, self._retries = self._new_planner(), RetrySchedule()
+        self._planner = self._new_planner()
+        self._retries = RetrySchedule()
         self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
         self._applied: DesiredProxy | None = None
-        self._fetch_at_s, self._fetch_backoff = 0.0, Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
-        self._wake, self._reconciled = trio.Event(), Signal()
-        self._running, self._stopped = trio.CancelScope(), trio.Event()
+        self._fetch_at_s = 0.0
+        self._fetch_backoff = Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
+        self._wake = trio.Event()
+        self._reconciled = Signal()
+        self._running = trio.CancelScope()
+        self._stopped = trio.Event()
         reports.proxy(0 if settings.folder.exists() else None)
 
     def changed(self) -> None:
@@ -150,7 +159,9 @@ class ProxyAgent:
 
     async def _reconcile(self) -> bool:
         """Reconciles once, and returns whether to poll again even if nothing changes."""
-        revision, error, desired = self._view.revision, "", None
+        revision = self._view.revision
+        error = ""
+        desired = None
         retry = self._retries.take(started_s := trio.current_time())
         try:
             if retry:
@@ -197,7 +208,9 @@ class ProxyAgent:
             if explanation := await self._explain(failure, desired, wanted):
                 raise NetworkError(explanation) from None
             await self._install(await self._planned_with_secrets(desired, False))
-        before, self._applied, self._explained = self._applied, desired, None
+        before = self._applied
+        self._applied = desired
+        self._explained = None
         if desired is not None and (fresh := desired.abortable - (before.abortable if before else frozenset())):
             await self._abort_connects(fresh)
 

@@ -29,7 +29,8 @@ Key = tuple[str, str]  # tenant, and the name of a key set
 
 def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], content_of: ContentOf) -> None:
     """Raises Refused if a route's authentication is not allowed. Host names in URLs are checked when resolved."""
-    store, names = unfiltered(store), set()
+    store = unfiltered(store)
+    names = set()
     for route in (route for http in https.values() for route in http.routes):
         if newer := newer_auth(route, content_of):
             require_level(store, MONITORING_LEVEL, newer)
@@ -81,7 +82,9 @@ def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_ou
     after.CopyFrom(before or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))
     after.problem = problem
     if keys is not None:
-        after.keys, after.failing_since_unix_ms, after.from_outside = keys, 0, from_outside
+        after.keys = keys
+        after.failing_since_unix_ms = 0
+        after.from_outside = from_outside
     else:
         after.failing_since_unix_ms = after.failing_since_unix_ms or draft.now_unix_ms
         if draft.now_unix_ms >= after.failing_since_unix_ms + STALE_MS_MAX:

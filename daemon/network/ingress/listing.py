@@ -20,7 +20,8 @@ from spec.tenants import domain_owners
 
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     """Returns the visible routes. Their TLS settings may come from a hidden route with the same host name."""
-    views, shown = [], _table(store)
+    views = []
+    shown = _table(store)
     table = shown if store is unfiltered(store) else _table(unfiltered(store))
     for host, entries in shown.items():
         name = certified_as(table, host)
@@ -53,7 +54,8 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
 
 def is_served_by_others(store: Store, host: str) -> bool:
     """Returns whether a wildcard or catch-all route only seems to serve the name because `store` hides its owner."""
-    names, shown = names_covering(host), _table(store)
+    names = names_covering(host)
+    shown = _table(store)
     seeming = next((name for name in names if name in shown), "")
     if not seeming:
         return False
@@ -69,7 +71,8 @@ def _table(store: Store) -> dict[str, list[Entry]]:
 
 
 def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
-    route, found = entry.route, []
+    route = entry.route
+    found = []
     if entry.service.service_id == WEB_PAGE:
         up = page_endpoints(each for each in store.table(objects.Node) if each.state != objects.NODE_STATE_DOWN)
         addresses = [f"{each.address}:{entry.service.http.port}" for each in up]

@@ -27,9 +27,14 @@ class ProxyView:
     """Builds the desired proxy state, which stays equal between calls unless something changed for the proxy."""
 
     def __init__(self, view: HostView, node_id: str, secret: Callable[[SecretName], bytes | None]) -> None:
-        self._view, self._node_id, self._secret = view, node_id, secret
-        self._http, self._calls, self._verdicts = HttpServices(), RegionCalls(node_id, PLANNER), Reachability(PLANNER)
-        self._of_calls, self._of_proofs = RoundFaultBoundary(PLANNER), RoundFaultBoundary(PLANNER)
+        self._view = view
+        self._node_id = node_id
+        self._secret = secret
+        self._http = HttpServices()
+        self._calls = RegionCalls(node_id, PLANNER)
+        self._verdicts = Reachability(PLANNER)
+        self._of_calls = RoundFaultBoundary(PLANNER)
+        self._of_proofs = RoundFaultBoundary(PLANNER)
         self._proofs: dict[tuple[str, str], bytes] = {}
         self._counters: tuple[int, list[str]] = (-1, [])  # and the version of the nodes
         self._reach: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
@@ -47,10 +52,12 @@ class ProxyView:
 
     def desired(self) -> DesiredProxy | None:
         """Returns the desired state, or None if no service uses the proxy."""
-        view, http = self._view, self._http
+        view = self._view
+        http = self._http
         http.follow(view)
         self._calls.follow(view, http.services)
-        cluster, node = view.cluster, view.node(self._node_id)
+        cluster = view.cluster
+        node = view.node(self._node_id)
         if not (http.services or self._calls.crossings) or cluster is None or node is None:
             self._of_calls.reset()
             self._of_proofs.reset()
@@ -110,7 +117,8 @@ class ProxyView:
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
         """Returns the (caller, target) service pairs that the firewall would allow without the mesh."""
-        view, local = self._view, set(self._http.members)
+        view = self._view
+        local = set(self._http.members)
         state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
         if local and state != self._reach[0]:
             self._verdicts.follow(view)

@@ -54,7 +54,8 @@ def sample_services(tenant: str, app: str, specs: Mapping[str, ServiceSpec]) -> 
 def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) -> DesiredProxy:
     """Returns the sample host's desired proxy state. `contents` has the files of the services by id."""
     certificate, key = _placeholder()
-    services, addresses = [deepcopy(each) for each in services], {}
+    services = [deepcopy(each) for each in services]
+    addresses = {}
     for number, each in enumerate(services):
         each.vip, addresses[each.service_id] = virtual_address(number), task_address(number)
     members = [each.service_id for each in services if each.http.HasField("mesh")]
@@ -90,7 +91,8 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
 @cache
 def _placeholder() -> tuple[str, bytes]:
     """Returns a dummy certificate and key in PEM, used for all that the cluster would issue. They protect nothing."""
-    key, name = ec.derive_private_key(1, ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=placeholder")
+    key = ec.derive_private_key(1, ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string("CN=placeholder")
     day = datetime.datetime(2000, 1, 1)
     made = x509.CertificateBuilder(name, name, key.public_key(), 1, day, day).sign(key, hashes.SHA256())
     return certificate_pem(made).decode(), private_key_pem(key)

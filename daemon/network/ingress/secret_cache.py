@@ -38,7 +38,8 @@ class ProxySecretCache:
         self._copied: bool | None = None  # not known
         self.needed: set[SecretName] = set()
         self.signer_pem = b""  # the CA that identities must be from; empty: not known
-        self._path, self._sources = settings.folder / "held", sources
+        self._path = settings.folder / "held"
+        self._sources = sources
         self._held: dict[tuple[int, str], ProxySecret] = {}
         self._unsaved = False
         try:
@@ -92,7 +93,8 @@ class ProxySecretCache:
         """Writes the secrets to the proxy's folder, which must already be mounted in memory."""
         if self._unsaved:
             durable.write(self._path, self._serialised(), 0o600)
-            self._unsaved, self._copied = False, None
+            self._unsaved = False
+            self._copied = None
 
     def save_copy(self) -> None:
         """Writes or removes the copy on disk that survives a reboot. Blocking. Raises OSError."""

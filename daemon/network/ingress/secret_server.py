@@ -63,11 +63,14 @@ def read_secrets(
         names[INGRESS] = spiffe_id(identity.cluster_id, None)
     for service in (each for each in exported if routed and each.spec.export.failover):
         names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
-    reply, size_bytes = ReadProxySecretsReply(), 0
+    reply = ReadProxySecretsReply()
+    size_bytes = 0
     for asked in request.secrets[:NAMES_AT_ONCE_MAX]:
-        file, issued = store.get(objects.TaskFile, asked.id), store.get(Certificate, asked.id)
+        file = store.get(objects.TaskFile, asked.id)
+        issued = store.get(Certificate, asked.id)
         if asked.kind == ProxySecret.KIND_FILE and file is not None and asked.id in files:
-            version, content = "", content_of(file, identity.cluster_id, identity.cluster_key)
+            version = ""
+            content = content_of(file, identity.cluster_id, identity.cluster_key)
         elif (
             asked.kind == ProxySecret.KIND_CERTIFICATE
             and issued is not None
@@ -78,7 +81,8 @@ def read_secrets(
             content = issued.chain_pem.encode() + unseal_field(identity, issued, "sealed_key")
         elif asked.kind == ProxySecret.KIND_IDENTITY and asked.id in names:
             authority = open_authority(cluster_of(store), identity.cluster_key)
-            version, content = str(now_unix_ms), workload_identity(authority, names[asked.id], now_unix_ms)
+            version = str(now_unix_ms)
+            content = workload_identity(authority, names[asked.id], now_unix_ms)
         else:
             continue
         reply.secrets.add(kind=asked.kind, id=asked.id, version=version, content=content)
@@ -89,7 +93,8 @@ def read_secrets(
 
 def _identities(store: Store, cluster_id: str, node_id: str) -> dict[str, str]:
     """Returns SPIFFE IDs by service id for the tasks on a node."""
-    found, paired = {}, bool(len(store.table(Region)))
+    found = {}
+    paired = bool(len(store.table(Region)))
     for task in store.table(objects.Task).by("node", node_id):
         service = store.get(objects.Service, task.service_id)
         if not ended(task) and service is not None and (paired or service.spec.http.HasField("mesh")):

@@ -23,7 +23,8 @@ from spec.formatting import bytes_text, names_text
 SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
-FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
+FAILING_SHARE = 0.1
+FAILING_PER_SECOND_MIN = 0.3
 LOW_MEMORY_CLEAR_SHARE = 0.7  # fraction of the limit below which the condition clears
 
 Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
@@ -31,7 +32,8 @@ Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_count
 
 class Traffic:
     def __init__(self, settings: ProxySettings, reports: Reports) -> None:
-        self._settings, self._reports = settings, reports
+        self._settings = settings
+        self._reports = reports
         self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
         self.failing: list[tuple[str, str]] = []  # service and route
         self._envoy: Envoy | None = None
@@ -101,7 +103,8 @@ class Traffic:
     def _recent(self) -> Iterator[RouteTraffic]:
         if len(self._samples) < 2:
             return
-        (began_s, first), (ended_s, last) = self._samples[0], self._samples[-1]
+        (began_s, first) = self._samples[0]
+        (ended_s, last) = self._samples[-1]
         for flow, now in last.items():
             grown = now.since(first.get(flow, Counts()))
             if requests := sum(grown.by_class.values()):

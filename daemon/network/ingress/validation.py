@@ -86,7 +86,8 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
     if not serves_http:
         return []
     given: Contents = {(file.kind, file.name): file.content for file in app.files}
-    tenant, services = app.tenant or DEFAULT_TENANT, dict(app.services)
+    tenant = app.tenant or DEFAULT_TENANT
+    services = dict(app.services)
     if chosen := with_dependencies(services, only):
         stored = context.store.table(objects.Service).by("app", (tenant, app.name))
         services |= {each.meta.name: each.spec for each in stored if not (is_leaving(each) or each.meta.name in chosen)}
@@ -97,7 +98,9 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
 async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> list[str]:
     """Validates the routes that use a new version of a secret or config. Returns warnings. Raises Refused."""
     warnings: list[str] = []
-    table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
+    table = context.store.table(objects.Service)
+    tenant = file.meta.tenant
+    key = (file.kind, file.meta.name)
     users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
     for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
         specs = {each.meta.name: each.spec for each in table.by("app", (tenant, app)) if not is_leaving(each)}
@@ -111,7 +114,9 @@ async def _validate(
     context: VoterContext, tenant: str, app: str, specs: Mapping[str, objects.ServiceSpec], given: Contents
 ) -> tuple[list[RouteTls], dict[str, bytes]]:
     """Validates the routes; returns their user-supplied certificates and the content of all files by id."""
-    identity, contents, https = context.identity, {}, {name: spec.http for name, spec in specs.items()}
+    identity = context.identity
+    contents = {}
+    https = {name: spec.http for name, spec in specs.items()}
     if isolated_tenant(context.store, tenant) is not None:
         with about(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
             check_size(context.store, tenant, app, https, given)

@@ -32,7 +32,8 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
         raise Refused(f"{protocol!r} is no protocol to test: use {', '.join((*PROTOCOLS, *_PORTLESS))}")
     if request.port > 65_535 or (not request.port and protocol in PROTOCOLS):
         raise Refused(f"give a port of {request.target}, 1 to 65535, or --icmp")
-    source, target = party_of(store, request.source), party_of(store, request.target)
+    source = party_of(store, request.source)
+    target = party_of(store, request.target)
     if target.kind == HOST or (source.kind == OUTSIDE and target.kind == OUTSIDE):
         raise Refused(f"policies say nothing of the way from {source.label} to {target.label}: name a service or task")
     if source == target and source.kind == TASK and request.source == request.target and "." not in request.source:

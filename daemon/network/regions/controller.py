@@ -123,7 +123,8 @@ class RegionController:
 
     async def _keep_exchanging(self) -> None:
         """Exchanges reports with each peer, until there is none."""
-        store, wakes = self._voter.store, changes_to("regions", "accounts")
+        store = self._voter.store
+        wakes = changes_to("regions", "accounts")
 
         async def remove_revoked() -> None:
             if pairing.revoked_regions(store):
@@ -142,7 +143,8 @@ class RegionController:
             pairing.plan_remove(draft, region, key)
 
     async def _follow(self, region_id: str) -> None:
-        store, peer = self._voter.store, self._peers.setdefault(region_id, _Peer())
+        store = self._voter.store
+        peer = self._peers.setdefault(region_id, _Peer())
         try:
             while (region := store.get(Region, region_id)) is not None:
                 with contextlib.suppress(Refused):  # by this cluster's writer; the next round tries again
@@ -152,14 +154,17 @@ class RegionController:
             self._peers.pop(region_id, None)
 
     async def _round(self, region: Region, peer: _Peer) -> Region:
-        began_s, own = trio.current_time(), tickets_of(self._voter.identity, region)
+        began_s = trio.current_time()
+        own = tickets_of(self._voter.identity, region)
         try:
             reply = await self._ask(region, own, peer)
             after_answer(region, reply, peer.samples_ms, 0)  # a report that is refused counts as no answer
         except Refused as failure:
             peer.failing_since_s = began_s if peer.failing_since_s is None else peer.failing_since_s
             return await self._note_failure(region, peer, failure, trio.current_time() - peer.failing_since_s)
-        peer.heard_s, peer.failing_since_s, peer.peer_known_sha256 = trio.current_time(), None, reply.known_sha256
+        peer.heard_s = trio.current_time()
+        peer.failing_since_s = None
+        peer.peer_known_sha256 = reply.known_sha256
 
         def answered(newest: Region, now_unix_ms: int) -> Region:
             after = after_answer(newest, reply, peer.samples_ms, now_unix_ms)
@@ -211,7 +216,8 @@ class RegionController:
 
     async def _change(self, region: Region, changed: Callable[[Region, int], Region]) -> Region:
         """Commits the change, unless it is a no-op, and returns the stored region."""
-        store, region_id = self._voter.store, region.meta.id
+        store = self._voter.store
+        region_id = region.meta.id
 
         def plan(draft: Draft) -> None:
             before = draft.store.get(Region, region_id)

@@ -42,7 +42,8 @@ _UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, g
 @contextlib.asynccontextmanager
 async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
     """Admits or forwards a cross-region call, for `Feature.interceptors`. Reads are audited too, on both sides."""
-    store, caller = call.member.store, call.caller
+    store = call.member.store
+    caller = call.caller
     account = store.get(Account, caller.peer.name) if caller.peer is not None and caller.has_account else None
     if account is not None and account.kind == Account.KIND_REGION:
         await _admit_from_peer(call, account)
@@ -53,7 +54,8 @@ async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIter
 
 
 async def _admit_from_peer(call: Call, account: Account) -> None:
-    store, name = call.member.store, call.method.descriptor.name
+    store = call.member.store
+    name = call.method.descriptor.name
     refuse_in_rehearsal(store, "calls of other regions")
     if call.caller.region:
         raise Refused(
@@ -77,7 +79,8 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
         region = find_region(call.member.store, call.caller.region)
     except Refused as refused:  # NOT_FOUND would seem to refer to the object that the request names
         raise Refused(refused.message, Kind.NOT_POSSIBLE) from None
-    name, metadata = region.meta.name, ((BEHALF_KEY, _on_behalf(call)), (TENANT, _remote_tenant(call)))
+    name = region.meta.name
+    metadata = ((BEHALF_KEY, _on_behalf(call)), (TENANT, _remote_tenant(call)))
     if region.state != Region.STATE_ANSWERING:
         raise _silent(name, region.problem or "the pairing is not finished")
     await call.audit()

@@ -25,7 +25,8 @@ FAILED_ROUNDS_MIN = 2
 
 class GatewayProber:
     def __init__(self, writer: Writer, sockets: Sockets) -> None:
-        self._writer, self._sockets = writer, sockets
+        self._writer = writer
+        self._sockets = sockets
         self._failed_rounds: Counter[str] = Counter()  # in a row, by the region's id
 
     def loop(self) -> Loop:

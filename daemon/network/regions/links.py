@@ -68,7 +68,8 @@ class Links:
     """Pools the links to peers. Methods raise Refused: DENIED if the peer rejects the ticket, else UNAVAILABLE."""
 
     def __init__(self, voter: VoterContext, sockets: Sockets) -> None:
-        self._voter, self._sockets = voter, sockets
+        self._voter = voter
+        self._sockets = sockets
         self._current: dict[str, Link] = {}  # by the region's id, as are the next two
         self._connecting: dict[str, trio.Lock] = {}
         self._failed: dict[str, VoterAddress] = {}
@@ -173,7 +174,8 @@ class Links:
 
     async def _certified(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
         """Returns the peer's CAs, and a client certificate from the newest of them."""
-        ticket, request_pem = own.ticket, keys.certificate_request_pem(keys.load_private_key(own.key_pem))
+        ticket = own.ticket
+        request_pem = keys.certificate_request_pem(keys.load_private_key(own.key_pem))
         masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
         proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
         request = JoinRequest(exchange=ExchangeRequest(certificate_request_pem=request_pem, account=proof))

@@ -21,7 +21,8 @@ from raft.store import Store
 
 def own_report(store: Store, peer_name: str) -> RegionReport:
     """Returns the report for one peer. Each change to it causes a write in that peer."""
-    cluster, ingress = cluster_of(store), _ingress_addresses(store)
+    cluster = cluster_of(store)
+    ingress = _ingress_addresses(store)
     peer = store.table(Region).unique("name", peer_name)
     return RegionReport(
         name=cluster.region,

@@ -89,7 +89,8 @@ def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: 
 
 def plan_pair(draft: Draft, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal) -> None:
     """Completes a pairing on the inviting side, at the first exchange."""
-    name, offered = cluster_of(draft.store).region, request.offered
+    name = cluster_of(draft.store).region
+    offered = request.offered
     if not request.HasField("offered") or not invited.expires_unix_ms:
         raise Refused(f"region {name} is not paired with the caller; pair them again", Kind.NOT_POSSIBLE)
     if request.callee_name != name:
@@ -133,7 +134,8 @@ def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeR
 
 def plan_update(draft: Draft, request: api.UpdateRegionRequest) -> api.RegionReply:
     before = find_region(draft.store, request.name)
-    region, known = deepcopy(before), [*before.report.voters, *before.fixed_addresses, VoterAddress()]
+    region = deepcopy(before)
+    known = [*before.report.voters, *before.fixed_addresses, VoterAddress()]
     del region.fixed_addresses[:]
     for given in request.addresses:
         region.fixed_addresses.append(known[0])
@@ -191,7 +193,8 @@ def _invitation(
         raise Refused("no voter has a public address; say with --address where to reach one", Kind.NOT_POSSIBLE)
     ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
     ticket.region, ticket.cluster_id = own_name, cluster_of(store).meta.id
-    account.secret_sha256, account.invitation_expires_unix_ms = tickets.digest(ticket.secret), expires_unix_ms
+    account.secret_sha256 = tickets.digest(ticket.secret)
+    account.invitation_expires_unix_ms = expires_unix_ms
     account.created_by = actor
     return account, ticket
 
@@ -214,7 +217,8 @@ def _check_ticket(ticket: Ticket) -> None:
 def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
     """Refuses conflicts and deletes leftovers of a pairing that the same cluster ended. Both sides see the messages."""
     store = draft.store
-    name, regions = ticket.region, store.table(Region)
+    name = ticket.region
+    regions = store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:
         raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
     same = regions.unique("cluster", ticket.cluster_id)

@@ -23,7 +23,8 @@ def after_answer(region: Region, reply: ExchangeReportsReply, samples_ms: Sequen
     if not after.HasField("report"):
         raise Refused("it sent no report")
     _set_state(after, Region.STATE_ANSWERING, "", now_unix_ms)
-    measured_ms, stored_ms = max(1, round(min(samples_ms))), region.round_trip_ms
+    measured_ms = max(1, round(min(samples_ms)))
+    stored_ms = region.round_trip_ms
     has_moved = abs(measured_ms - stored_ms) > max(ROUND_TRIP_STEP_MS_MIN, stored_ms * ROUND_TRIP_STEP_SHARE_MIN)
     if not stored_ms or (has_moved and (measured_ms < stored_ms or len(samples_ms) >= SAMPLES_MAX)):
         after.round_trip_ms = measured_ms
@@ -46,5 +47,6 @@ def after_failure(region: Region, failure: Refused, failing_s: float, now_unix_m
 
 def _set_state(region: Region, state: Region.State.ValueType, problem: str, now_unix_ms: int) -> None:
     if region.state != state:
-        region.state, region.state_since_unix_ms = state, now_unix_ms
+        region.state = state
+        region.state_since_unix_ms = now_unix_ms
     region.problem = problem

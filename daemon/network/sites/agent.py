@@ -26,7 +26,8 @@ from proto.rules.paths import Path, site_address, zone_of
 logger = logging.getLogger(__name__)
 
 CHECK_S = 2.0  # the kernel sends no events for changes to a WireGuard device
-CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX = 0.02, 60.0  # at most 2% of the time goes into reading the device back
+CHECK_DUTY_CYCLE_MAX = 0.02  # at most 2% of the time goes into reading the device back
+CHECK_S_MAX = 60.0
 LINGER_S = 5.0  # a former peer is kept this long, so that it can learn why it was dropped (e.g. it was removed)
 
 
@@ -78,7 +79,9 @@ class TunnelAgent:
         await self._remove()
 
     async def _remove(self) -> None:
-        tunnel, self._tunnel, self.problem = self._tunnel, None, ""
+        tunnel = self._tunnel
+        self._tunnel = None
+        self.problem = ""
         if tunnel is not None:
             try:
                 await trio.to_thread.run_sync(tunnel.remove)
@@ -89,16 +92,20 @@ class TunnelAgent:
 
     async def _reconcile(self) -> set[str]:
         async with self._lock:
-            local, sites = self.peer_addresses.own, self.peer_addresses.sites
+            local = self.peer_addresses.own
+            sites = self.peer_addresses.sites
             if sites is None and self._plan_inputs is None:
                 return set()
             if sites is None:
-                rerouted, self._tunnelled = self._tunnelled, set()
+                rerouted = self._tunnelled
+                self._tunnelled = set()
                 self._plan_inputs, self._peers = None, KeyedCollection(PEER_KEY)
-                self._nodes, self._leaving = ChangeTracker(node_key), {}
+                self._nodes = ChangeTracker(node_key)
+                self._leaving = {}
                 await self._remove()
             elif local is None:  # this node was removed; keep the tunnel, so that its tasks' traffic stays encrypted
-                rerouted, self._check_at_s = set(), ticker.next_tick(CHECK_S)
+                rerouted = set()
+                self._check_at_s = ticker.next_tick(CHECK_S)
             else:
                 rerouted = self._plan(local, sites.relay_node_id)
                 await self._apply(local)
@@ -107,7 +114,8 @@ class TunnelAgent:
 
     def _plan(self, local: objects.Node, relay_id: str) -> set[str]:
         """Returns the hosts whose path has changed between direct and the tunnel."""
-        inputs, now_s = (zone_of(local), bool(local.public_address), relay_id), trio.current_time()
+        inputs = (zone_of(local), bool(local.public_address), relay_id)
+        now_s = trio.current_time()
         changes = self._nodes.advance(self.peer_addresses.nodes)
         if inputs_changed := inputs != self._plan_inputs:
             changes = [
@@ -115,7 +123,9 @@ class TunnelAgent:
                 *((None, e) for e in self.peer_addresses.nodes),
             ]
         self._plan_inputs = inputs
-        rerouted, upserts, removed = set(), [], []
+        rerouted = set()
+        upserts = []
+        removed = []
         for before, after in changes:
             node = after or before
             assert node is not None
@@ -144,7 +154,8 @@ class TunnelAgent:
         desired = DesiredTunnel(
             key, site_address(local), local.address, self._peers, self.peer_addresses.has_cluster_view
         )
-        began_s, problem = trio.current_time(), ""
+        began_s = trio.current_time()
+        problem = ""
         compare = began_s >= self._check_at_s
         try:
             self._tunnel = self._tunnel or self._open_tunnel()

@@ -51,7 +51,8 @@ class PeerAddresses:
         nodes = self.nodes
         if self.sites is None or node_id == self.node_id:
             return address
-        own, node = nodes.get(self.node_id), nodes.get(node_id)
+        own = nodes.get(self.node_id)
+        node = nodes.get(node_id)
         if own is None or node is None:
             return site_pool(address).partition("/")[0]
         return address if path_between(own, node, True) is Path.DIRECT else site_address(node)
@@ -76,7 +77,8 @@ class PeerAddresses:
     def sync_from_view(self) -> None:
         """Updates the paths after a change of the view."""
         view = self._view
-        cluster, changed_keys = view.cluster, view.changed_since(self._position, "node")
+        cluster = view.cluster
+        changed_keys = view.changed_since(self._position, "node")
         if cluster is None or view.position == self._position:
             return
         self._position = view.position
@@ -114,13 +116,15 @@ class PeerAddresses:
         source = self._roster if self._roster is not None else self._view.cluster
         sites = source.sites if source is not None and source.HasField("sites") else None
         listed = list(self._roster.nodes) if self._roster is not None else []
-        ids, ordinals = set(map(node_key, listed)), {node.network.ordinal for node in listed}
+        ids = set(map(node_key, listed))
+        ordinals = {node.network.ordinal for node in listed}
         viewed = (node for node in self._view.nodes if node.meta.id not in ids and node.network.ordinal not in ordinals)
         self._apply_changes([*viewed, *listed] if sites is not None else (), list(self.nodes))
         self.sites, self.has_cluster_view = sites, self._view.cluster is not None
 
     def _apply_changes(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
-        put, removed = list(put), list(removed)
+        put = list(put)
+        removed = list(removed)
         self.nodes = self.nodes.updated(put, removed)
         self._voting.difference_update(map(node_key, removed))
         self._voting.update(node.meta.id for node in put if node.voter)

@@ -18,17 +18,21 @@ def peer_of(own: objects.Node, node: objects.Node, relay_id: str) -> SitePeer | 
     A host without a public address exchanges all traffic that matches no other peer with the relay. So both ends of
     a path must use the same relay, even if it is in their own zone.
     """
-    path, dials = path_between(own, node, True), not own.public_address
+    path = path_between(own, node, True)
+    dials = not own.public_address
     to_relay = dials and node.meta.id == relay_id
     for_relay = not node.public_address and own.meta.id == relay_id
     if node.meta.id == own.meta.id or len(node.site_key) != KEY_BYTES:
         return None
     if path is Path.PUBLIC:
-        endpoint, port = node.public_address, node.public_port or SITE_PORT
+        endpoint = node.public_address
+        port = node.public_port or SITE_PORT
     elif to_relay:
-        endpoint, port = node.address, SITE_PORT
+        endpoint = node.address
+        port = SITE_PORT
     elif path is Path.DIALLED_IN or for_relay:
-        endpoint, port = "", 0
+        endpoint = ""
+        port = 0
     else:
         return None
     inner = site_pool(node.address) if to_relay else site_address(node)

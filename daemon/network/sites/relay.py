@@ -24,7 +24,8 @@ def plan_relay(draft: Draft) -> None:
     store = draft.store
     nodes = store.table(objects.Node)
     for cluster in filter(is_stretched, store.table(objects.Cluster)):
-        present, drawbacks = nodes.get(cluster.sites.relay_node_id), partial(_drawbacks, _unreached(store))
+        present = nodes.get(cluster.sites.relay_node_id)
+        drawbacks = partial(_drawbacks, _unreached(store))
         if present is not None and present.public_address and not any(drawbacks(present)[:-1]):
             candidates = [present, *nodes.where(_is_preferred)]
         else:

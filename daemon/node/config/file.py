@@ -159,7 +159,8 @@ class _Reader:
 
         A simple scan is enough: the result only decorates messages about a document that has been parsed already.
         """
-        current, header = "", None
+        current = ""
+        header = None
         for number, line in enumerate(self._lines, 1):
             heading = re.match(r"\s*\[+\s*([^\]\s]+)\s*\]+", line)
             if heading:

@@ -14,11 +14,22 @@ from proto.objects_pb2 import Node, NodeCondition
 from proto.rules.paths import UNREACHABLE
 from proto.storage_pb2 import Pool
 
-MEMORY, CPU, DISK, PIDS = "memory pressure", "CPU pressure", "disk pressure", "PID pressure"
-READ_ONLY, FAILING, CONTAINERD, CLOCK = "read-only file system", "file system", "containerd", "clock skew"
-PROXY, PROXY_MEMORY, FAILING_ROUTES = "proxy", "proxy memory", "failing routes"
-POOL_FULL, POOL_FAILING, CSI_DRIVER = "pool full", "pool failing", "CSI driver"
-REBOOT_NEEDED, SECURITY_UPDATES = "reboot needed", "security updates"  # daemon/node/host/updates.py
+MEMORY = "memory pressure"
+CPU = "CPU pressure"
+DISK = "disk pressure"
+PIDS = "PID pressure"
+READ_ONLY = "read-only file system"
+FAILING = "file system"
+CONTAINERD = "containerd"
+CLOCK = "clock skew"
+PROXY = "proxy"
+PROXY_MEMORY = "proxy memory"
+FAILING_ROUTES = "failing routes"
+POOL_FULL = "pool full"
+POOL_FAILING = "pool failing"
+CSI_DRIVER = "CSI driver"
+REBOOT_NEEDED = "reboot needed"  # daemon/node/host/updates.py
+SECURITY_UPDATES = "security updates"  # likewise
 
 # Conditions that block new tasks, each with a description and a remedy.
 BLOCKING = {
@@ -40,14 +51,20 @@ BLOCKING = {
 # Conditions that also call for moving running tasks away.
 EVICTING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD, UNREACHABLE})
 
-MEMORY_FRACTION, MEMORY_FRACTION_ENDS = 0.04, 0.07  # available
-MEMORY_STALLED, MEMORY_STALLED_ENDS = 0.25, 0.10  # PSI "full", over a minute
-CPU_STALLED, CPU_STALLED_ENDS = 0.90, 0.75  # PSI "some", over five minutes
-DISK_FRACTION, DISK_FRACTION_ENDS = 0.04, 0.07  # free; inodes likewise
-PIDS_FRACTION, PIDS_FRACTION_ENDS = 0.90, 0.80  # used
+MEMORY_FRACTION = 0.04  # available
+MEMORY_FRACTION_ENDS = 0.07
+MEMORY_STALLED = 0.25  # PSI "full", over a minute
+MEMORY_STALLED_ENDS = 0.10
+CPU_STALLED = 0.90  # PSI "some", over five minutes
+CPU_STALLED_ENDS = 0.75
+DISK_FRACTION = 0.04  # free; inodes likewise
+DISK_FRACTION_ENDS = 0.07
+PIDS_FRACTION = 0.90  # used
+PIDS_FRACTION_ENDS = 0.80
 STEADY_FRACTION = 0.25  # of memory, disks and processes is free
 CONTAINERD_SILENT_S = 10.0  # longer than a restart takes
-CLOCK_SKEW_MS, CLOCK_SKEW_ENDS_MS = 5_000, 3_000
+CLOCK_SKEW_MS = 5_000
+CLOCK_SKEW_ENDS_MS = 3_000
 
 
 @dataclass(frozen=True)

@@ -53,7 +53,8 @@ class HostCounters:
 def read_host(config: Config) -> HostCounters:
     """Reads the host's counters. Blocks."""
     stat = kernel_text("/proc/stat")
-    ticks, per_s = stat.partition("\n")[0].split()[1:], os.sysconf("SC_CLK_TCK")
+    ticks = stat.partition("\n")[0].split()[1:]
+    per_s = os.sysconf("SC_CLK_TCK")
     memory = kernel_text("/proc/meminfo")
     total, available, swap, swap_free = (
         1024 * _after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")

@@ -48,7 +48,9 @@ class Endpoints:
         preferred = own if any(map(self._is_wanted, own & self._unreachable)) else set()
         everything = self.is_ready is not None or bool(preferred) != bool(self._preferred)
         self._due.update(self.told[key].endpoint.service_id for key in preferred ^ self._preferred if key in self.told)
-        due, self._due, self._preferred = self._keys if everything else self._due, set(), preferred
+        due = self._keys if everything else self._due
+        self._due = set()
+        self._preferred = preferred
         return {key for service_id in due for key in self._derive_service(service_id)}
 
     def _derive_service(self, service_id: str) -> list[str]:

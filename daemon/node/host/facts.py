@@ -54,7 +54,8 @@ def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
         except OSError:
             continue
         size = status.f_frsize
-        free, whole = status.f_bavail * size, status.f_blocks * size
+        free = status.f_bavail * size
+        whole = status.f_blocks * size
         found.setdefault(device, Disk(str(path), what, free, whole, status.f_favail, status.f_files, device))
     return list(found.values())
 

@@ -50,7 +50,8 @@ def frontend_value(frontend: objects.Frontend) -> model.Frontend:
 
 
 def _export(frontend: objects.Frontend) -> model.Export:
-    export, mesh = frontend.export, frontend.http.mesh
+    export = frontend.export
+    mesh = frontend.http.mesh
     restricted_port = frontend.http.port if mesh.restricted or mesh.allow else 0
     return model.Export(tuple(export.ports), tuple(export.regions), export.failover, restricted_port)
 

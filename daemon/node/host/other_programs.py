@@ -58,8 +58,13 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
         owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
     except KernelError as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
-        networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
-        of_metrics, inputs = (), []
+        networks = []
+        taken = ()
+        locked_firewalls = []
+        programs = {}
+        owner = ""
+        of_metrics = ()
+        inputs = []
     known = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
     return OtherPrograms(

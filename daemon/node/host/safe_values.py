@@ -56,5 +56,6 @@ def _bare(frontend: objects.Frontend) -> model.Frontend:
 def _without_rules(
     policy: objects.Policy | objects.ServicePolicy, policy_id: str, name: str, selects: Selector
 ) -> Policy:
-    ingress, egress = () if policy.HasField("ingress") else None, () if policy.HasField("egress") else None
+    ingress = () if policy.HasField("ingress") else None
+    egress = () if policy.HasField("egress") else None
     return Policy(policy_id, name, selects, ingress, egress, policy.dry_run)

@@ -43,7 +43,8 @@ class SavedView:
     def __init__(self, folder: Path, cipher: VariableCipher = NO_CIPHER) -> None:
         self._cipher = cipher
         self._seals = False
-        self._snapshot, self._journal = folder / SNAPSHOT_FILE, folder / JOURNAL_FILE
+        self._snapshot = folder / SNAPSHOT_FILE
+        self._journal = folder / JOURNAL_FILE
         self._checksum = 0  # of the snapshot
         self._journal_free_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
         self._unsaved: list[bytes] = []
@@ -58,9 +59,11 @@ class SavedView:
         """Writes the queued changes or a new snapshot. Calls must not overlap. Raises OSError."""
         # The leader does not send back what the host knows of its own tasks.
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
-        changes, self._unsaved = self._unsaved, []
+        changes = self._unsaved
+        self._unsaved = []
         if not self._seals and view.cluster is not None and view.cluster.feature_level >= RELEASES_LEVEL:
-            self._seals, self._journal_free_bytes = True, 0
+            self._seals = True
+            self._journal_free_bytes = 0
         try:
             if self._journal_free_bytes > 0:
                 await trio.to_thread.run_sync(

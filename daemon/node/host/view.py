@@ -87,12 +87,14 @@ class HostView:
         """Returns the keys of `kind` that were put or removed since `position`, or None if any may have been."""
         if self.position - position > len(self._changed_keys):
             return None
-        latest, prefix = islice(reversed(self._changed_keys), self.position - position), f"{kind}/"
+        latest = islice(reversed(self._changed_keys), self.position - position)
+        prefix = f"{kind}/"
         return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
 
     def _drop_replaced(self, state: HostState) -> set[str]:
         """Drops the items that a complete state replaces, and returns their kinds."""
-        replaced, touched = {OWN, *state.digests}, set()
+        replaced = {OWN, *state.digests}
+        touched = set()
         for kind, items in self._items.items():
             dropped = [key for key, item in items.items() if not state.resumed or part_of(item) in replaced]
             for key in dropped:
@@ -185,7 +187,8 @@ class HostView:
 
     def frontends_of(self, tenant: str, app: str) -> list[Frontend]:
         if self._by_app_version != self.version("frontend"):
-            self._by_app_version, self._by_app = self.version("frontend"), {}
+            self._by_app_version = self.version("frontend")
+            self._by_app = {}
             for item in self._of("frontend"):
                 self._by_app.setdefault((item.frontend.tenant, item.frontend.app), []).append(item.frontend)
         return self._by_app.get((tenant, app), [])

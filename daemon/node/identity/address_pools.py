@@ -8,7 +8,8 @@ from typing import Protocol
 
 from daemon.node.errors import Kind, Refused
 
-HOST_POOL, VIP_POOL = "10.112.0.0/13", "10.120.0.0/16"
+HOST_POOL = "10.112.0.0/13"
+VIP_POOL = "10.120.0.0/16"
 # The defaults first. Kubernetes' usual ranges (10.96.0.0/12 and 10.244.0.0/16) come late: not all of them have routes.
 _TENS = (112, 176, 192, 208, 160, 144, 128, 80, 64, 48, 32, 16, 224, 0, 96, 240)
 CANDIDATES = (

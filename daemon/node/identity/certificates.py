@@ -94,7 +94,8 @@ class CertificateAuthority:
     @classmethod
     def from_pem(cls, certificate_pem: bytes, key_pem: bytes) -> CertificateAuthority:
         """Loads a CA. Raises ValueError for invalid PEM, or if the key does not match the certificate."""
-        certificate, key = load_certificate(certificate_pem), load_private_key(key_pem)
+        certificate = load_certificate(certificate_pem)
+        key = load_private_key(key_pem)
         if certificate.public_key() != key.public_key():
             raise ValueError("the CA's private key does not belong to its certificate")
         return cls(certificate, key)
@@ -233,7 +234,8 @@ def check_issued_by(leaf: x509.Certificate, ca: x509.Certificate, now_unix_ms: i
 
 def validity_unix_ms(certificate: x509.Certificate) -> tuple[int, int]:
     """Returns the start and end of the certificate's validity."""
-    begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    begins = certificate.not_valid_before_utc
+    ends = certificate.not_valid_after_utc
     return round(begins.timestamp() * 1000), round(ends.timestamp() * 1000)
 
 

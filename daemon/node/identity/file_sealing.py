@@ -28,7 +28,9 @@ def prepare_file(
     cluster key.
     """
     file = objects.TaskFile(kind=kind, size_bytes=len(content))
-    file.meta.name, file.meta.tenant, file.meta.format = name, tenant, 1
+    file.meta.name = name
+    file.meta.tenant = tenant
+    file.meta.format = 1
     if kind != objects.FILE_KIND_SECRET:
         file.content = content
         return file

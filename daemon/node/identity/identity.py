@@ -21,8 +21,11 @@ from proto.process import durable
 
 KNOWN_NODES_MAX = 64  # a host keeps the addresses of this many voters
 _FORMAT = 1
-KEY_FILE, CERTIFICATE_FILE, CA_FILE = "node.key", "node.crt", "ca.crt"
-CLUSTER_KEY_FILE, CLUSTER_FILE = "cluster.key", "cluster.json"
+KEY_FILE = "node.key"
+CERTIFICATE_FILE = "node.crt"
+CA_FILE = "ca.crt"
+CLUSTER_KEY_FILE = "cluster.key"
+CLUSTER_FILE = "cluster.json"
 FILE_MODES = {KEY_FILE: 0o600, CERTIFICATE_FILE: 0o644, CA_FILE: 0o644, CLUSTER_KEY_FILE: 0o600, CLUSTER_FILE: 0o600}
 ROSTER_FILE = "roster.pb"  # see daemon/network/sites/roster.py
 
@@ -181,7 +184,8 @@ class Identity:
 
     def trust(self, ca_pem: bytes) -> None:
         """Trusts these CAs from the next handshake on, even if the write fails. Raises ValueError, OSError."""
-        self.authorities, self.ca_pem = x509.load_pem_x509_certificates(ca_pem), ca_pem
+        self.authorities = x509.load_pem_x509_certificates(ca_pem)
+        self.ca_pem = ca_pem
         self.generation += 1
         durable.write(self.folder / CA_FILE, ca_pem, 0o644)
         self.write_spare()
@@ -203,7 +207,8 @@ class Identity:
         """
         changed = replace(self.membership, voter=cluster_key is not None)
         self._write_membership(changed)
-        self.membership, self.cluster_key = changed, cluster_key
+        self.membership = changed
+        self.cluster_key = cluster_key
         self.write_spare()
 
     def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:

@@ -26,14 +26,16 @@ def public_key_der(key: PublicKey) -> bytes:
 
 def wrap(cluster_key: bytes, node: objects.Node) -> bytes:
     """Returns the value for Node.wrapped_cluster_key. Raises ValueError if the node's public key is not stored."""
-    recipient, once = require_p256(serialization.load_der_public_key(node.public_key)), new_private_key()
+    recipient = require_p256(serialization.load_der_public_key(node.public_key))
+    once = new_private_key()
     point = once.public_key().public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
     return point + seal(_shared_key(once, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
 
 
 def unwrap(node: objects.Node, key: PrivateKey) -> bytes:
     """Decrypts the node's wrapped cluster key. Raises ValueError."""
-    point, sealed = node.wrapped_cluster_key[:_POINT_BYTES], node.wrapped_cluster_key[_POINT_BYTES:]
+    point = node.wrapped_cluster_key[:_POINT_BYTES]
+    sealed = node.wrapped_cluster_key[_POINT_BYTES:]
     sender = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
     return unseal(_shared_key(key, sender, point), sealed, f"{_CONTEXT}/{node.meta.id}")
 

@@ -20,7 +20,8 @@ VXLAN_ID = 4242
 VXLAN_PORT = ports.VXLAN
 DNS_DOMAIN = "fairway.internal"  # ICANN keeps .internal for private use (2024)
 
-_MTU_BYTES_MIN, _MTU_BYTES_MAX = 1280, 65_485  # RFC 8200's minimum; 65535 minus the tunnel's 50
+_MTU_BYTES_MIN = 1280  # RFC 8200's minimum
+_MTU_BYTES_MAX = 65_485  # 65535 minus the tunnel's 50
 _TRUSTED_MAX = 64
 NO_IPV6 = "none"
 _IPV6_PREFIX_BITS = 96  # and then the 32 bits of an IPv4 address
@@ -40,7 +41,8 @@ def complete(
     vip_pool = read_pool("VIP pool", chosen.vip_pool) if chosen.vip_pool else None
     check_routes([str(pool) for pool in (host_pool, vip_pool) if pool], reached, "make a cluster with these pools")
     free_host_pool, free_vip_pool = free_pools(str(host_pool or ""), str(vip_pool or ""), reached, host_address)
-    host_pool, vip_pool = Network(free_host_pool), Network(free_vip_pool)
+    host_pool = Network(free_host_pool)
+    vip_pool = Network(free_vip_pool)
     settings = objects.NetworkSettings(
         host_pool=free_host_pool,
         host_prefix_bits=chosen.host_prefix_bits or HOST_PREFIX_BITS,

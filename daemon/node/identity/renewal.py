@@ -56,7 +56,8 @@ class Renewal:
                 continue
             error = await self.renew()
             if error is None:
-                failures, jitter = 0, self.random()
+                failures = 0
+                jitter = self.random()
                 continue
             failures += 1
             self._report(error, begins, expires)

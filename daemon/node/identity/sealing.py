@@ -53,7 +53,8 @@ def unseal(key: bytes, sealed: bytes, context: str) -> bytes:
     """Returns the plaintext. Raises SealBroken."""
     if len(sealed) < 1 + NONCE_BYTES + _TAG_BYTES or sealed[:1] != _FORMAT:
         raise SealBroken(f"cannot open {context}: these are not sealed bytes of a known format")
-    nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
+    nonce = sealed[1 : 1 + NONCE_BYTES]
+    ciphertext = sealed[1 + NONCE_BYTES :]
     for each in keys_in(key):
         with contextlib.suppress(InvalidTag):
             return AESGCM(each).decrypt(nonce, ciphertext, context.encode())

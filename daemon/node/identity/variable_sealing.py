@@ -89,7 +89,8 @@ class VariableCipher:
             except SealBroken:
                 return None
             if self._cached_bytes > CACHED_BYTES_MAX:
-                self._opened, self._cached_bytes = {}, 0
+                self._opened = {}
+                self._cached_bytes = 0
             self._opened[sealed, context] = values
             self._cached_bytes += len(sealed)
         return self._opened[sealed, context]

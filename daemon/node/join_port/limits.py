@@ -27,7 +27,9 @@ class AttemptLimiter:
     """Limits attempts per key in fixed windows. Pure: the time is an argument."""
 
     def __init__(self, count_max: int, window_ms: int, keys_max: int) -> None:
-        self._count_max, self._window_ms, self._keys_max = count_max, window_ms, keys_max
+        self._count_max = count_max
+        self._window_ms = window_ms
+        self._keys_max = keys_max
         self._counts: OrderedDict[str, tuple[float, int]] = OrderedDict()  # start of the window in ms, count
 
     def wait_ms(self, key: str, now_ms: float) -> float:
@@ -39,7 +41,8 @@ class AttemptLimiter:
         """Counts one attempt. With too many keys, the least recently counted one is dropped."""
         begun_ms, count = self._counts.pop(key, (now_ms, 0))
         if now_ms - begun_ms >= self._window_ms:
-            begun_ms, count = now_ms, 0
+            begun_ms = now_ms
+            count = 0
         self._counts[key] = (begun_ms, count + 1)
         while len(self._counts) > self._keys_max:
             self._counts.popitem(last=False)

@@ -87,7 +87,8 @@ class DescriptorStore:
 
 def _inherited() -> dict[str, int]:
     """Returns the descriptors that systemd passed to this process, and hides them from its children."""
-    count, names = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_FDNAMES", "")
+    count = os.environ.pop("LISTEN_FDS", "")
+    names = os.environ.pop("LISTEN_FDNAMES", "")
     if os.environ.pop("LISTEN_PID", "") != str(os.getpid()) or not count.isdigit():
         return {}
     found: dict[str, int] = {}

@@ -56,7 +56,8 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Acce
     if standing.trust is not None and caller.peer is not None and caller.certificate is not None:
         is_node = caller.peer.kind is PeerKind.NODE
         caller = replace(caller, open_calls=standing.trust.admit(path, caller.certificate, is_node=is_node))
-    who, tenant = _who(caller, standing), metadata_of(context, TENANT)
+    who = _who(caller, standing)
+    tenant = metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
         origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
         return _with_regions(

@@ -23,7 +23,8 @@ KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
 CONNECT_MS_MAX = 1_000
 CONNECT_OTHER_SITE_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
-_CONNECT_OPTION, _NAME_OPTION = "grpc.min_reconnect_backoff_ms", "grpc.ssl_target_name_override"
+_CONNECT_OPTION = "grpc.min_reconnect_backoff_ms"
+_NAME_OPTION = "grpc.ssl_target_name_override"
 _TIMEOUTS = (_CONNECT_OPTION, "grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms")
 
 # An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.

@@ -36,7 +36,8 @@ async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Sen
     Streamed replies go to `send`. Otherwise the reply is returned, possibly before the request stream ends. Raises
     AioRpcError with the other host's refusal, or Refused if that host is gone.
     """
-    streams_in, streams_out = method.descriptor.client_streaming, method.descriptor.server_streaming
+    streams_in = method.descriptor.client_streaming
+    streams_out = method.descriptor.server_streaming
     try:
         make = getattr(channel, f"{_STREAM[streams_in]}_{_STREAM[streams_out]}")(
             method.path,
@@ -46,7 +47,8 @@ async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Sen
         made: Any = patient(make(**options)) if streams_in else make(asked, **options)
     except grpc.aio.UsageError as error:  # its channel is closed when a host is removed
         raise Refused(GONE, Kind.UNAVAILABLE) from error
-    reply, failure = None, None
+    reply = None
+    failure = None
     try:
         async with trio.open_nursery() as nursery:
             if streams_in:

@@ -204,7 +204,8 @@ async def _run(
         arguments.append(send)
     if redirect is None:
         return await function(*arguments)
-    until_s, repeatable = math.inf, method.is_repeatable(request)
+    until_s = math.inf
+    repeatable = method.is_repeatable(request)
     while True:  # a leader that was stalled learns from this very call that another one leads
         with track_effects() as effects:
             try:

@@ -32,7 +32,8 @@ class ControlChaos:
     """Handles chaos requests on the leader."""
 
     async def run_chaos(self, request: RunChaosRequest, call: Call, send: Send) -> None:
-        store, busy = await call.current_store(), call.under_experiment
+        store = await call.current_store()
+        busy = call.under_experiment
         service = find_service(store, request.service)
         if service.meta.id in busy:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
@@ -91,10 +92,12 @@ class _Experiment:
         await trio.sleep(POLL_INTERVAL_S)
         self._count()
         if why := self._failure or self._abort_reason():
-            report.outcome, report.message = ChaosReport.OUTCOME_ABORTED, why
+            report.outcome = ChaosReport.OUTCOME_ABORTED
+            report.message = why
 
     def _count(self) -> None:
-        report, elapsed_ms = self._report, round((trio.current_time() - self._began_s) * 1000)
+        report = self._report
+        elapsed_ms = round((trio.current_time() - self._began_s) * 1000)
         if report.ready < report.ready_before:
             report.degraded_ms += elapsed_ms - report.elapsed_ms
         report.elapsed_ms = elapsed_ms
@@ -111,8 +114,11 @@ class _Experiment:
         return over_budget(store, service, self._holding) if self._holding else ""
 
     async def _inject_fault(self, task: objects.Task) -> None:
-        context, fault, task_id = self._context, self._request.fault, task.meta.id
-        node, duration_s = context.node_name(task.node_id), fault.duration_ms / 1000
+        context = self._context
+        fault = self._request.fault
+        task_id = task.meta.id
+        node = context.node_name(task.node_id)
+        duration_s = fault.duration_ms / 1000
 
         async def begun(_reply: object) -> None:
             self._report.tasks.add(id=task_id, name=task.meta.name, node=node)

@@ -29,7 +29,8 @@ from proto.promotion_pb2 import ReadClusterKeyReply, ReadClusterKeyRequest
 logger = logging.getLogger(__name__)
 
 ASK_S_MAX = 5.0
-RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
+RETRY_S_MIN = 0.5
+RETRY_S_MAX = 10.0
 DEMOTED = (
     "is a worker in the restored state, but was promoted later and still has the cluster key; run "
     "`fairway host promote` for it again"
@@ -46,8 +47,13 @@ class PromotionAgent:
         system: System,
         reports: Reports,
     ) -> None:
-        self._view, self._renewal, self._peers, self._leader = view, renewal, peers, leader
-        self._identity, self._system, self._reports = renewal.identity, system, reports
+        self._view = view
+        self._renewal = renewal
+        self._peers = peers
+        self._leader = leader
+        self._identity = renewal.identity
+        self._system = system
+        self._reports = reports
         self._changed = Signal()
         self._condition = ""
 

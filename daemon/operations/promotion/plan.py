@@ -29,7 +29,8 @@ CONDITION = "promotion"  # the kind of condition by which a host says why it can
 def plan_promote(draft: Draft, request: PromoteNodeRequest) -> None:
     """Gives a worker the role voter. Changes nothing for a host that has the role. Raises Refused."""
     store = draft.store
-    node, cluster = find_node(store, request.node), cluster_of(store)
+    node = find_node(store, request.node)
+    cluster = cluster_of(store)
     if has_voter_role(node):
         return
     _check_up(node)
@@ -44,7 +45,8 @@ def plan_promote(draft: Draft, request: PromoteNodeRequest) -> None:
     draft.check(cluster)
     _check_ports(node)
     after = draft.edit(node)
-    after.role, after.remove_after_ms = objects.NODE_ROLE_VOTER, 0
+    after.role = objects.NODE_ROLE_VOTER
+    after.remove_after_ms = 0
     site_rules.check_new_voter(store, after)
     if not request.force and (services := _displaced_services(store, node, after)):
         raise Refused(

@@ -25,7 +25,8 @@ from raft.store import Store
 
 logger = logging.getLogger(__name__)
 
-RETRY_S_MIN, RETRY_S_MAX = 0.25, 10.0
+RETRY_S_MIN = 0.25
+RETRY_S_MAX = 10.0
 DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
 
 
@@ -42,11 +43,17 @@ class RotationAgent:
         reconnect: Callable[[], None],
         mesh_follows: Callable[[objects.Cluster], bool],
     ) -> None:
-        self._identity, self.view, self._trust, self._peers = identity, view, trust, peers
-        self._renewal, self._reconnect, self._mesh_follows = renewal, reconnect, mesh_follows
+        self._identity = identity
+        self.view = view
+        self._trust = trust
+        self._peers = peers
+        self._renewal = renewal
+        self._reconnect = reconnect
+        self._mesh_follows = mesh_follows
         self._wake = trio.Event()
         self._seen_version = -1
-        self._saved_ca_pem, self._saved_key = identity.ca_pem, identity.cluster_key
+        self._saved_ca_pem = identity.ca_pem
+        self._saved_key = identity.cluster_key
         self._drained_s = math.inf  # when the connections of a dropped CA are closed
         self._key_step: tuple[int, int] | None = None  # for which the key is saved
         self._problem = self._key_problem = ""
@@ -83,21 +90,25 @@ class RotationAgent:
         followed = b""
         while True:
             self._key_step = next((_step(each.rotation) for each in store.table(objects.Cluster)), None)
-            revision, node = store.revision, store.get(objects.Node, self._identity.node_id)
+            revision = store.revision
+            node = store.get(objects.Node, self._identity.node_id)
             if node is not None and node.wrapped_cluster_key not in (b"", followed):
                 try:
                     self._use_key(unwrap(node, self._identity.key))
                 except OSError as error:
-                    self._key_step, self._key_problem = None, f"cannot save the cluster key: {error.strerror}"
+                    self._key_step = None
+                    self._key_problem = f"cannot save the cluster key: {error.strerror}"
                     with trio.move_on_after(RETRY_S_MAX):
                         await store.changed(revision)
                     continue
-                followed, self._key_problem = node.wrapped_cluster_key, ""
+                followed = node.wrapped_cluster_key
+                self._key_problem = ""
             await store.changed(revision)
 
     def trust(self, ca_pem: bytes, drain_s: float) -> None:
         """Makes these the host's CAs, and closes connections made under dropped ones. Raises OSError, ValueError."""
-        identity, before = self._identity, self._identity.authorities
+        identity = self._identity
+        before = self._identity.authorities
         if ca_pem == identity.ca_pem == self._saved_ca_pem:
             return
         self._problem = ""  # or a retry would follow the view from before catching up
@@ -153,7 +164,8 @@ class RotationAgent:
         return lacks and cluster.feature_level >= ACCESS_LEVEL
 
     def _pending(self, asked: CheckRotationRequest) -> str:
-        cluster, node = self.view.cluster, self.view.node(self._identity.node_id)
+        cluster = self.view.cluster
+        node = self.view.node(self._identity.node_id)
         if cluster is None or node is None or _step(cluster.rotation) != _step(asked):
             return "not in this phase yet"
         if self._saved_ca_pem != bundle_of(cluster):

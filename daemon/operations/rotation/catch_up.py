@@ -26,7 +26,8 @@ from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
 
-WAIT_S_MIN, WAIT_S_MAX = 2.0, 16.0  # without a session, between tries
+WAIT_S_MIN = 2.0  # without a session, between tries
+WAIT_S_MAX = 16.0
 POLL_INTERVAL_S = 10.0  # with one
 ASK_S_MAX = 5.0
 ASKED_AT_ONCE_MAX = 7  # all that vote, and two more
@@ -45,9 +46,13 @@ class CatchUp:
         connected: Callable[[], bool],
         removed: Callable[[], None],
     ) -> None:
-        self._identity, self._follower, self._peers = identity, follower, peers
-        self._sockets, self._usual_port = sockets, usual_port
-        self._connected, self._removed = connected, removed
+        self._identity = identity
+        self._follower = follower
+        self._peers = peers
+        self._sockets = sockets
+        self._usual_port = usual_port
+        self._connected = connected
+        self._removed = removed
 
     async def run(self) -> None:
         """Asks the voters whenever the host stays without a session, since gRPC does not say why a handshake failed."""
@@ -77,7 +82,8 @@ class CatchUp:
         pem = certificate_request_pem(identity.key)
         request = JoinRequest(certificate_request_pem=pem, name=identity.membership.node_name)
         address = self._peers.address_of(node.node_id, node.address)
-        place, known = (address, node.join_port or self._usual_port), fingerprints(identity.ca_pem)
+        place = (address, node.join_port or self._usual_port)
+        known = fingerprints(identity.ca_pem)
         try:
             with trio.fail_after(ASK_S_MAX):
                 reply, greeting = await ask(*place, known, request, clock.unix_ms(), self._sockets, self._is_behind)
@@ -100,7 +106,8 @@ class CatchUp:
     def _is_behind(self, greeting: JoinGreeting) -> bool:
         """Returns whether this host has missed a rotation; False if it is the voter that is behind."""
         identity = self._identity
-        listed, trusted = all_fingerprints(greeting), fingerprints(bundle_of(greeting))
+        listed = all_fingerprints(greeting)
+        trusted = fingerprints(bundle_of(greeting))
         if ca_fingerprint(identity.ca_certificate) not in listed[: listed.index(trusted[-1]) + 1]:
             return False
         issuer = identity.issuer_of(identity.certificate)

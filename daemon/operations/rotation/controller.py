@@ -62,7 +62,10 @@ class RotationController:
             return None
         if _step_of(rotation) != self._step:
             logger.info("rotation %d: %s", rotation.number, Rotation.Phase.Name(rotation.phase))
-            self._step, self._pending, self._settled_s, self._problem = _step_of(rotation), {}, None, ""
+            self._step = _step_of(rotation)
+            self._pending = {}
+            self._settled_s = None
+            self._problem = ""
         limiter = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
         async with trio.open_nursery() as nursery:
             for node in self._awaited(rotation):

@@ -46,7 +46,8 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     require_level(draft.store, ACCESS_LEVEL, "rotations")
     operator_key = _operator_key(request) if operator and request.ca else None
     key_sha256 = public_key_sha256(operator_key) if operator_key is not None else b""
-    cluster, cluster_key = deepcopy(cluster_of(store)), cluster_key_for(store, identity)
+    cluster = deepcopy(cluster_of(store))
+    cluster_key = cluster_key_for(store, identity)
     rotation = cluster.rotation
     repeated = bool(request.request_id) and request.request_id == rotation.request_id
     skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
@@ -58,9 +59,12 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
         )
     if not was_running and not repeated:
         rotation.number += 1
-        rotation.phase, rotation.ca, rotation.key = Rotation.PHASE_TRUST, request.ca, request.key
+        rotation.phase = Rotation.PHASE_TRUST
+        rotation.ca = request.ca
+        rotation.key = request.key
         rotation.started_unix_ms = rotation.phase_since_unix_ms = draft.now_unix_ms
-        rotation.request_id, rotation.operator_key_sha256 = request.request_id, key_sha256
+        rotation.request_id = request.request_id
+        rotation.operator_key_sha256 = key_sha256
         rotation.stolen = request.stolen
         del rotation.skipped_node_ids[:]
         _check_routes(store, request)
@@ -93,7 +97,8 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
 def plan_next_phase(draft: Draft, identity: Identity) -> None:
     """Starts the next phase, once all hosts have finished the current one. While anything is sealed under the old
     key, it reseals that instead. Raises Refused."""
-    cluster, cluster_key = deepcopy(cluster_of(draft.store)), cluster_key_for(draft.store, identity)
+    cluster = deepcopy(cluster_of(draft.store))
+    cluster_key = cluster_key_for(draft.store, identity)
     rotation = cluster.rotation
     if rotation.phase == Rotation.PHASE_TRUST:
         rotation.phase = Rotation.PHASE_RENEW
@@ -103,7 +108,8 @@ def plan_next_phase(draft: Draft, identity: Identity) -> None:
                 cluster.route_key_epoch += 1
         if rotation.ca:
             cluster.ca_certificate_pem = cluster.authorities[-1].certificate_pem
-            cluster.ca_private_key_sealed, cluster.next_ca_private_key_sealed = cluster.next_ca_private_key_sealed, b""
+            cluster.ca_private_key_sealed = cluster.next_ca_private_key_sealed
+            cluster.next_ca_private_key_sealed = b""
     elif rotation.phase == Rotation.PHASE_RENEW:
         rotation.phase = Rotation.PHASE_DROP
         if rotation.key:

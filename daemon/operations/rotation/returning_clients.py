@@ -25,7 +25,9 @@ async def trade_certificate(
     voter: VoterContext, memory: RevocationCache, request: ExchangeRequest, _address: str
 ) -> ExchangeReply:
     """Issues the new certificate, on the leader. The old one may be forged, so only the key counts. Raises Refused."""
-    key, store, now_unix_ms = requested_key(request), await voter.current_store(), clock.unix_ms()
+    key = requested_key(request)
+    store = await voter.current_store()
+    now_unix_ms = clock.unix_ms()
     cluster = cluster_of(store)
     peer = _holder(cluster, request.old_certificate_pem, key, now_unix_ms)
     account = account_of(store, peer)

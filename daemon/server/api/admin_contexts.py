@@ -34,7 +34,9 @@ async def create_context(voter: VoterContext, request: CreateContextRequest) -> 
         key = requested_key(request.request_pem)
     except ValueError as error:
         raise Refused(f"cannot create a context: {error}") from error
-    identity, cluster, now_unix_ms = voter.identity, cluster_of(voter.store), clock.unix_ms()
+    identity = voter.identity
+    cluster = cluster_of(voter.store)
+    now_unix_ms = clock.unix_ms()
     authority = open_newest_authority(cluster, identity.cluster_key)
     if ca_fingerprint(identity.ca_certificate) not in all_fingerprints(cluster):
         raise Refused(

@@ -14,7 +14,8 @@ from runtime.exec.attach import AttachSession
 from runtime.exec.exec import ExecSession
 from runtime.runtime import Runtime
 
-NOT_FOUND, NOT_STARTED = 127, 126  # a shell's exit codes for a missing and for a non-executable command
+NOT_FOUND = 127  # a shell's exit code for a missing command
+NOT_STARTED = 126  # a shell's exit code for a non-executable command
 
 
 async def serve_exec(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:

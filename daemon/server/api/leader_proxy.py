@@ -157,7 +157,8 @@ class Forwarder:
         request: Any,
     ) -> None:
         channel = self._peers.channel(leader.node_id, leader.address, leader.api_port)
-        streams_in, streams_out = method.descriptor.client_streaming, method.descriptor.server_streaming
+        streams_in = method.descriptor.client_streaming
+        streams_out = method.descriptor.server_streaming
         timeout_s = context.time_remaining()
         if timeout_s is None and not streams_in and not streams_out:
             timeout_s = CALL_TIMEOUT_S
@@ -182,7 +183,8 @@ class Forwarder:
                 self._lost_s = None
                 return None
             leader = self._leader()
-            fault, now_s = self._fault(), trio.current_time()
+            fault = self._fault()
+            now_s = trio.current_time()
             if leader is not None and leader.node_id != self._node_id:
                 self._lost_s = None
                 if here_only:

@@ -44,24 +44,28 @@ class Source:
         """Receives the next chunk if no line is buffered. Returns False at the end of the log."""
         if self.has_lines or self._ended:
             return self.has_lines
-        chunk, self._ended = self._silent, True
+        chunk = self._silent
+        self._ended = True
         with trio.move_on_after(self._answer_s_max):
             try:
-                chunk, self._ended = await self._channel.receive(), False
+                chunk = await self._channel.receive()
+                self._ended = False
             except trio.EndOfChannel:
                 return False
         if self._ended:
             self._channel.close()
         if chunk is None:
             return False
-        self._chunk, self._place = chunk, 0
+        self._chunk = chunk
+        self._place = 0
         if chunk.scanned_unix_ns:
             self._reached = self._sign * chunk.scanned_unix_ns
         return True
 
     def take(self, until: float) -> host.LogChunk:
         """Removes and returns the lines up to the key `until`, at least one."""
-        start, chunk = self._place, self._chunk
+        start = self._place
+        chunk = self._chunk
         while self.has_lines:
             end, key = self._next_group()
             if key > until and self._place > start:
@@ -75,7 +79,8 @@ class Source:
     def _next_group(self) -> tuple[int, float]:
         """Returns the end and key of the next group. In newest-first order, a match stays with its context. Notices
         have no time and count as newest, so a reader that stops after the first matches has seen them."""
-        lines, end = self._chunk.lines, self._place + 1
+        lines = self._chunk.lines
+        end = self._place + 1
         unix_ns = lines[self._place].unix_ns
         if self._sign < 0 and lines[self._place].begins_group:
             while end < len(lines) and not lines[end].begins_group:

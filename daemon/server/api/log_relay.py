@@ -78,13 +78,15 @@ class LogRelay:
 
     def _find(self, targets: Sequence[_Target]) -> list[objects.Task]:
         """Returns the tasks. Reads their specs now, since a task and its revision may be deleted while it streams."""
-        tasks, none = _tasks_of(self._store, targets), objects.Logging.DRIVER_NONE
+        tasks = _tasks_of(self._store, targets)
+        none = objects.Logging.DRIVER_NONE
         self._unlogged = {task.meta.id for task in tasks if spec_of(task).container.logging.driver == none}
         return tasks
 
     async def _follow(self, targets: Sequence[_Target], tasks: list[objects.Task]) -> None:
         following: set[str] = set()
-        tail_lines, revision = self._request.tail_lines, self._store.revision
+        tail_lines = self._request.tail_lines
+        revision = self._store.revision
         if len(tasks) > 1:
             over = {task.meta.id for task in tasks if ended(task)}
             await self._merge(tasks)
@@ -111,7 +113,8 @@ class LogRelay:
                 # Tasks that replace the first ones are followed too, each from its first line.
                 revision, tasks = self._store.revision, self._find(targets)
                 following &= {task.meta.id for task in tasks}
-                tasks, tail_lines = tasks[-TASKS_MAX:], -1
+                tasks = tasks[-TASKS_MAX:]
+                tail_lines = -1
 
     async def _forward(self, chunk: host.LogChunk) -> None:
         if chunk.lines:
@@ -167,7 +170,8 @@ class LogRelay:
         )
         if self._search is not None:
             ask.search.CopyFrom(request.search)
-        lost_s, said = 0.0, False
+        lost_s = 0.0
+        said = False
         self._resume(ask, place)
         while True:
             refused, heard = await self._read(task, ask, place, forward_to)
@@ -184,7 +188,8 @@ class LogRelay:
                 await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
             if heard:
-                lost_s, said = 0.0, False
+                lost_s = 0.0
+                said = False
             elif lost_s >= OUTAGE_NOTICE_S and not said:
                 await forward_to(self._notice(task, f"{refused.message}; the log goes on when its host answers again"))
                 said = True
@@ -218,7 +223,8 @@ class LogRelay:
         self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: SendChunk
     ) -> tuple[Refused | None, bool]:
         """Relays one ReadLog call. Returns the error that cut it short, if any, and whether the host answered."""
-        heard, held = False, ExitStack()
+        heard = False
+        held = ExitStack()
         try:
             if task.meta.id in self._unlogged:
                 message = "nothing is kept of what it writes: its service's logging has the driver none"
@@ -237,7 +243,9 @@ class LogRelay:
                     self._scanned_ns[task.meta.id] = chunk.scanned_unix_ns
                 if lines or self._search is not None:
                     named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
-                    named.app, named.node, named.searched = task.app, node.meta.name, self._search is not None
+                    named.app = task.app
+                    named.node = node.meta.name
+                    named.searched = self._search is not None
                     named.scanned_unix_ns, named.task_ended = chunk.scanned_unix_ns, ended(task)
                     await forward_to(named)
         except Refused as refused:
@@ -304,7 +312,8 @@ def _target(store: Store, name: str) -> _Target:
             raise
         app = lookup.find_app(store, name)
         return _Target([(app.meta.tenant, app.meta.name)])
-    apps, slot = {(task.meta.tenant, task.app) for task in tasks}, name.rpartition("/")[2]
+    apps = {(task.meta.tenant, task.app) for task in tasks}
+    slot = name.rpartition("/")[2]
     if tasks and tasks[0].meta.name == slot:
         return _Target(apps, has=lambda task: task.meta.name == slot)
     if tasks and tasks[0].meta.id.startswith(name) and name != tasks[0].service:

@@ -34,7 +34,8 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
             size_bytes += sum(len(line.text) for line in group)
             if len(lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX:
                 await answer(lines)
-                lines, size_bytes = [], 0
+                lines = []
+                size_bytes = 0
         if lines or step.scanned_unix_ns:
             await answer(lines, step.scanned_unix_ns)
 

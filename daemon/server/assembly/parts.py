@@ -118,9 +118,15 @@ class Parts:
         voter: VoterContext | None,
         tunnel: TunnelAgent,
     ) -> None:
-        self.config, self.machine, self.identity = config, machine, identity
-        self.view, self.places, self.peers, self.voter = view, places, peers, voter
-        self.tunnel, self.peer_addresses = tunnel, tunnel.peer_addresses
+        self.config = config
+        self.machine = machine
+        self.identity = identity
+        self.view = view
+        self.places = places
+        self.peers = peers
+        self.voter = voter
+        self.tunnel = tunnel
+        self.peer_addresses = tunnel.peer_addresses
         self.reports = reports = Reports(public_site_key(identity.key), machine.system.machine_id(), clock.unix_ms())
         self.trust = Trust(identity)
         self.metrics = Registry()
@@ -246,7 +252,10 @@ class Parts:
 
     def container_host(self) -> ContainerHost:
         """Returns the components that the agent uses to start and stop containers."""
-        config, runtime, images, view = self.config, self.runtime, self.images, self.view
+        config = self.config
+        runtime = self.runtime
+        images = self.images
+        view = self.view
         own_files = self._read_own_files if self.voter is not None else None
         return ContainerHost(
             runtime,
@@ -279,7 +288,8 @@ class Parts:
         return (await self.runtime.images.config(digest)).volumes
 
     def _build_voter_parts(self, voter: VoterContext, room: ImageSpace) -> VoterParts:
-        state_folder, statvfs = self.config.host.state_folder, self.machine.system.statvfs
+        state_folder = self.config.host.state_folder
+        statvfs = self.machine.system.statvfs
         limiter = TransferLimiter(voter.store, room, state_folder / INCOMING)
         pulls = ImagePulls(voter, self.runtime.images, limiter, self.images.changed)
         updates = ImageUpdates(voter, pulls)
@@ -303,7 +313,8 @@ class Parts:
         return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0
 
     def _read_own_files(self, task_id: str) -> ReadTaskFilesReply:
-        identity, store = self.identity, require_voter(self.voter).store
+        identity = self.identity
+        store = require_voter(self.voter).store
         return read_contents(store, identity.cluster_id, identity.cluster_key, identity.node_id, task_id)
 
     def _has_own_files(self, task_id: str) -> bool:

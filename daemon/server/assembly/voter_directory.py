@@ -20,7 +20,8 @@ from proto.process.sockets import Sockets
 from raft.member import Member
 
 REMEMBER_INTERVAL_S = 30.0
-REMEMBER_SOON_S, REMEMBER_LEARNER_S = 1.0, 5.0  # while consensus has no leader here, which is usual for a learner
+REMEMBER_SOON_S = 1.0  # while consensus has no leader here
+REMEMBER_LEARNER_S = 5.0  # the same for a learner, where that is usual
 ANNOUNCED_S_MAX = 60.0  # by then the address has come with the cluster's state, or was announced again
 
 logger = logging.getLogger(__name__)
@@ -38,7 +39,8 @@ class VoterDirectory:
 
     def own_address(self) -> str:
         """Returns the address at which other hosts currently reach this one."""
-        membership, own = self._identity.membership, self._identity.node_id
+        membership = self._identity.membership
+        own = self._identity.node_id
         # Lazy, since this runs at each heartbeat and `others` is needed only after an address change.
         viewed = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own)
         others = chain(viewed, (known.address for known in membership.nodes if known.node_id != own))

@@ -96,7 +96,8 @@ logger = logging.getLogger(__name__)
 _MEMBER_PHASES = ("starting", "member")  # phases
 START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
 
-RECONNECT_S_MAX, RECONNECT_POLL_S = 20.0, 0.25
+RECONNECT_S_MAX = 20.0
+RECONNECT_POLL_S = 0.25
 
 
 class LocalApi:
@@ -197,11 +198,13 @@ class LocalApi:
             return False
         if parts.voter is not None and parts.voter.member.status().quorum:
             return False
-        own, cluster = fingerprints(parts.identity.ca_pem), parts.view.cluster
+        own = fingerprints(parts.identity.ca_pem)
+        cluster = parts.view.cluster
         if tokens.parse(request.token).ca_sha256 in (*own, *(all_fingerprints(cluster) if cluster else ())):
             return True
         try:  # the token may be from after a rotation that this host has missed
-            port, sockets = self._config.join.port, self._machine.sockets
+            port = self._config.join.port
+            sockets = self._machine.sockets
             return own[-1] in await fetch_ca_fingerprints(
                 request.address, port, request.token, clock.unix_ms(), sockets
             )
@@ -260,7 +263,8 @@ class LocalApi:
             return await ClusterCheck(own.context, parts.doctor, own.health.findings).ask(request.hosts_max)
         if parts is not None:
             return single_host_reply(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
-        examined, name = await HostCheck(self._machine.system, None, list).examine(), self._machine.system.hostname()
+        examined = await HostCheck(self._machine.system, None, list).examine()
+        name = self._machine.system.hostname()
         if await trio.to_thread.run_sync(self._lost.is_lost):
             lost = error("identity", self._lost.cause(), await trio.to_thread.run_sync(self._lost.advice))
             return single_host_reply(examined, name, member=False, why=lost)
@@ -294,12 +298,11 @@ class LocalApi:
     async def check_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None:
-            examined, name = await parts.doctor.examine(), parts.identity.membership.node_name
+            examined = await parts.doctor.examine()
+            name = parts.identity.membership.node_name
         else:
-            examined, name = (
-                await HostCheck(self._machine.system, None, list).examine(),
-                self._machine.system.hostname(),
-            )
+            examined = await HostCheck(self._machine.system, None, list).examine()
+            name = self._machine.system.hostname()
         reply = doctor.DoctorReply(checks=examined.checks, hosts_asked=[name], hosts_answered=[name])
         for finding in examined.findings:
             reply.findings.add(where=name).MergeFrom(finding)
@@ -431,7 +434,8 @@ def _consensus_problem(parts: Parts) -> str:
 
 def _still_a_member(parts: Parts) -> Refused:
     """Returns the refusal for a restore that would discard a state in use."""
-    membership, raft = parts.identity.membership, parts.config.host.state_folder / "raft"
+    membership = parts.identity.membership
+    raft = parts.config.host.state_folder / "raft"
     if parts.voter is not None and not parts.places.voters():
         advice = (
             f"To discard its present state, stop fairwayd, rename {raft}, start fairwayd and restore again; its "
@@ -466,12 +470,14 @@ def _joined(identity: Identity, warnings: list[str]) -> control.JoinClusterReply
 
 def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     membership = parts.identity.membership
-    reply.cluster_id, reply.node_id = membership.cluster_id, membership.node_id
+    reply.cluster_id = membership.cluster_id
+    reply.node_id = membership.node_id
     reply.node_name = membership.node_name
     view = parts.agent.view
     reply.revision = view.revision
     reply.task_count = sum(task.status.state == objects.TASK_STATE_RUNNING for task in view.tasks)
-    reply.quorum, reply.is_copy = parts.link.connection.connected, parts.link.connection.is_copy
+    reply.quorum = parts.link.connection.connected
+    reply.is_copy = parts.link.connection.is_copy
     if view.cluster is not None:
         reply.cluster_feature_level = level(view.cluster.feature_level)
     if parts.voter is not None:

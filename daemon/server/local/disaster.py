@@ -106,11 +106,13 @@ class LocalDisaster:
         self, request: control.RestoreRequest, backup: BinaryIO
     ) -> tuple[FormerNode | None, list[str]]:
         """Returns this host's place in the backup (None if new) and data-loss warnings. Raises Refused, OSError."""
-        parts, lost = self._membership.parts, self._membership.lost_identity
+        parts = self._membership.parts
+        lost = self._membership.lost_identity
         if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost.is_lost)):
             raise Refused("cannot restore: a rehearsal needs a host that belongs to no cluster", Kind.NOT_POSSIBLE)
         if parts is not None:
-            silent, membership = await require_no_other_state(parts, "restore"), parts.identity.membership
+            silent = await require_no_other_state(parts, "restore")
+            membership = parts.identity.membership
             request.address = request.address or parts.places.own_address()
             place = await trio.to_thread.run_sync(
                 find_former_node, request, backup, membership.node_name, membership.cluster_id

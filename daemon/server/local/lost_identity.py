@@ -25,7 +25,8 @@ class LostIdentity:
 
     def __init__(self, config: Config, machine: Machine) -> None:
         self.damage = ""
-        self._config, self._machine = config, machine
+        self._config = config
+        self._machine = machine
         self._state = config.host.state_folder
         self._copied = False
 
@@ -90,7 +91,8 @@ class LostIdentity:
         self.forget()
 
     def forget(self) -> None:
-        self.damage, self._copied = "", False
+        self.damage = ""
+        self._copied = False
 
     def _nodes(self) -> tuple[Node | None, list[Node]]:
         """Returns this host's node and the other nodes, from the saved view."""

@@ -40,7 +40,9 @@ class Repairs:
         reenter: Callable[[Callable[[], Awaitable[None]]], Awaitable[Parts]],
         changing: trio.Lock,
     ) -> None:
-        self._parts, self._reenter, self._changing = parts, reenter, changing
+        self._parts = parts
+        self._reenter = reenter
+        self._changing = changing
         self._left = REPAIRS_MAX
 
     async def wait_due(self, parts: Parts) -> None:

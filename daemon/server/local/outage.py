@@ -23,7 +23,8 @@ _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
 
 async def describe_outage(parts: Parts) -> Outage:
-    outage, view = Outage(), parts.view
+    outage = Outage()
+    view = parts.view
     names = {node.meta.id: node.meta.name for node in view.nodes if node.voter}
 
     async def ask(voter: Leader) -> None:

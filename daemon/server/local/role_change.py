@@ -15,7 +15,8 @@ from proto.process.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-RETRY_S_MIN, RETRY_S_MAX = 15.0, 600.0  # each attempt interrupts the host's session
+RETRY_S_MIN = 15.0  # each attempt interrupts the host's session
+RETRY_S_MAX = 600.0
 
 
 class RoleChange:
@@ -29,7 +30,10 @@ class RoleChange:
         changing: trio.Lock,
         life: DaemonLifecycle,
     ) -> None:
-        self._parts, self._reenter, self._changing, self._life = parts, reenter, changing, life
+        self._parts = parts
+        self._reenter = reenter
+        self._changing = changing
+        self._life = life
         self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         self._failure = ""  # of the last attempt
 

@@ -29,9 +29,11 @@ from spec.http.service import WEB_PAGE_CONDITION
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 2.0, 60.0
+POLL_INTERVAL_S_MIN = 2.0
+POLL_INTERVAL_S_MAX = 60.0
 IDENTITY_RENEWED_AFTER_MS = 3_600_000
-BACK_OFF_S_MIN, BACK_OFF_S_MAX = 0.5, 30.0
+BACK_OFF_S_MIN = 0.5
+BACK_OFF_S_MAX = 30.0
 STEADY_S = 10.0  # after which a process counts as working
 
 
@@ -50,7 +52,10 @@ class WebPageAgent:
         user_id: int,
         serve: Callable[[AsyncIterable[WebPageOrder]], Awaitable[int]],
     ) -> None:
-        self._voter, self._reports, self._user_id, self._serve = voter, reports, user_id, serve
+        self._voter = voter
+        self._reports = reports
+        self._user_id = user_id
+        self._serve = serve
         self._problem = ""
 
     async def run(self) -> None:
@@ -92,13 +97,19 @@ class WebPageAgent:
             await trio.sleep(backoff.next())
 
     async def _orders(self, place: _Binding) -> AsyncGenerator[WebPageOrder, None]:
-        store, sent = self._voter.store, None
-        signer_pem, signed_unix_ms, identity_pem = b"", 0, b""
+        store = self._voter.store
+        sent = None
+        signer_pem = b""
+        signed_unix_ms = 0
+        identity_pem = b""
         while self._binding() == place:
-            revision, cluster, identity = store.revision, cluster_of(store), self._voter.identity
+            revision = store.revision
+            cluster = cluster_of(store)
+            identity = self._voter.identity
             is_old = abs(clock.unix_ms() - signed_unix_ms) > IDENTITY_RENEWED_AFTER_MS
             if is_old or signer_pem != cluster.ca_certificate_pem:
-                signer_pem, signed_unix_ms = cluster.ca_certificate_pem, clock.unix_ms()
+                signer_pem = cluster.ca_certificate_pem
+                signed_unix_ms = clock.unix_ms()
                 name = spiffe_id(identity.cluster_id, page_frontends(cluster)[0])
                 identity_pem = workload_identity(open_authority(cluster, identity.cluster_key), name, signed_unix_ms)
             own = store.get(objects.Node, identity.node_id) or objects.Node()

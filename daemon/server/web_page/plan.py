@@ -30,7 +30,8 @@ def plan_web_page(draft: Draft, request: SetWebPageRequest) -> None:
             raise Refused("the page needs one host name, such as fairway.example.com: no URL, address or wildcard")
         if len(page.allow_from) > NETWORKS_MAX:
             raise Refused(f"at most {NETWORKS_MAX} networks can be allowed")
-        route, findings = page_frontends(after)[0].http.routes[0], Diagnostics()
+        route = page_frontends(after)[0].http.routes[0]
+        findings = Diagnostics()
         ROUTE.check(route, KeyPath(findings))
         for problem in findings.problems:
             raise Refused(str(problem))

@@ -50,7 +50,8 @@ def plan_grow_pools(
     draft: Draft, request: GrowPoolsRequest, reached: Mapping[str, Sequence[RoutedNetwork]]
 ) -> GrowPoolsReply:
     """Grows the pools. `reached` holds the routed networks of each host that answered, by node id. Raises Refused."""
-    before, after = next(iter(draft.store.table(objects.Cluster))), grown(draft.store, request)
+    before = next(iter(draft.store.table(objects.Cluster)))
+    after = grown(draft.store, request)
     reply = GrowPoolsReply(network=after.network, host_count_max=block_count(after.network))
     if after == before:
         return reply

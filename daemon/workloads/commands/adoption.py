@@ -88,7 +88,8 @@ def _with_id(draft: Draft, volume: Volume, volume_id: str) -> Volume:
     after = deepcopy(volume)
     if volume.HasField("backup_status"):
         after.backup_status.series = series_of(volume)
-    after.meta.id, after.meta.version = volume_id, 0
+    after.meta.id = volume_id
+    after.meta.version = 0
     after.ClearField("copies")
     draft.delete(volume)
     return draft.create(after)

@@ -18,7 +18,8 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
     """Starts converting a volume and its per-slot volumes. Raises Refused."""
     if problems := standalone_problems(asked):
         raise Refused("; ".join(map(str, problems)))
-    asked, nodes = settled(asked), {node.meta.id: node for node in draft.store.table(Node)}
+    asked = settled(asked)
+    nodes = {node.meta.id: node for node in draft.store.table(Node)}
     require_level(draft, asked)
     beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))
     due = [each for each in volume_and_slots(named, beside) if not each.removing and each.storage != asked]
@@ -30,7 +31,8 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
         if not volume.node_id:
             change_storage(draft, volume, asked)
             continue
-        home, new = nodes[volume.node_id], Volume(meta=volume.meta, storage=asked)
+        home = nodes[volume.node_id]
+        new = Volume(meta=volume.meta, storage=asked)
         if message := conversion_obstacle(draft, volume, asked):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {message}", Kind.NOT_POSSIBLE)
         claims.claim_folder(volume, home)

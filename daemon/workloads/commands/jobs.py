@@ -143,7 +143,9 @@ def plan_run_once(
     container.user = request.user or container.user
     container.working_dir = request.working_dir or container.working_dir
     if request.attached:
-        container.attached, container.tty, container.stdin_open = True, request.tty, request.stdin
+        container.attached = True
+        container.tty = request.tty
+        container.stdin_open = request.stdin
     draft.create(once)
     draft.require_feature_level(WORKLOADS_LEVEL)
     return once
@@ -154,7 +156,8 @@ def one_off_service(service: objects.Service, identifier: str) -> objects.Servic
     once = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
     short = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
     once.meta.id, once.meta.name = identifier, f"{short}{ONCE_SUFFIX}{identifier[-ONCE_CHARACTERS:].lower()}"
-    once.meta.tenant, once.meta.format = service.meta.tenant, service.meta.format
+    once.meta.tenant = service.meta.tenant
+    once.meta.format = service.meta.format
     return once
 
 

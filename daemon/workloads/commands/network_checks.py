@@ -31,7 +31,8 @@ def has_rules(spec: objects.ServiceSpec) -> bool:
 
 def sample_network(app: control.AppSpec, values: SafeValues | None = None) -> model.DesiredNetwork:
     """Returns the network of a host that runs one task of each service. Names stand for ids."""
-    values, frontends = values or SafeValues(faults.PLANNER), []
+    values = values or SafeValues(faults.PLANNER)
+    frontends = []
     for name in sorted(each for each in app.services if app.services[each].networks):
         meta = objects.Meta(id=name, name=name, tenant=app.tenant or DEFAULT_TENANT)
         service = objects.Service(meta=meta, app=app.name, spec=app.services[name])
@@ -55,9 +56,11 @@ def check_network(app: control.AppSpec) -> None:
 
 def check_policies(policies: Mapping[int, objects.Policy]) -> None:
     """Does what `check_network` does for standalone policies, which are keyed by their index in the request."""
-    values, frontends = SafeValues(faults.PLANNER), []
+    values = SafeValues(faults.PLANNER)
+    frontends = []
     for index, stored in policies.items():
-        name, tried = str(index), objects.Policy()
+        name = str(index)
+        tried = objects.Policy()
         tried.CopyFrom(stored)
         tried.meta.id = name
         # As the policy of a service it selects nothing else, so the work is linear.
@@ -91,7 +94,9 @@ def _host_with(frontends: Sequence[model.Frontend]) -> model.DesiredNetwork:
 
 
 def _first_fault(desired: model.DesiredNetwork, unreadable: Mapping[str, str]) -> tuple[Part, str] | None:
-    firewall, names, index = faults.FirewallFaults(), NameIndex(), DesiredIndex()
+    firewall = faults.FirewallFaults()
+    names = NameIndex()
+    index = DesiredIndex()
     firewall.search(desired, lambda: RulesetPlan("fwx0", "fwt*"), lambda _: None)
     services = {each.service_id for each in desired.frontends}
     if part := next((each for each in firewall.failed_parts(desired) if each.owner_id in services), None):

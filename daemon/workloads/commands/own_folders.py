@@ -30,7 +30,8 @@ def mount_warnings(permission: Permission, config: Config) -> list[str]:
 
 
 def _folders(config: Config) -> list[tuple[Path, str]]:
-    state, run = config.host.state_folder, config.host.run_folder
+    state = config.host.state_folder
+    run = config.host.run_folder
     return [
         (config.identity_folder, "the cluster key and the host's certificates"),
         (state / "raft", "the cluster's store"),

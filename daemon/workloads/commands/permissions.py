@@ -55,7 +55,8 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
     same = [each for each in cluster.permissions if _identity(each) == _identity(wanted)]
     if same and not request.admins_only and same[0].read_only <= wanted.read_only:
         return same[0]
-    wanted.actor, wanted.since_unix_ms = actor, draft.now_unix_ms
+    wanted.actor = actor
+    wanted.since_unix_ms = draft.now_unix_ms
     kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
     if request.admins_only:  # takes back one that was delegated
         kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
@@ -160,7 +161,8 @@ def _validated(store: Store, asked: Permission, node: str, tenant: str) -> Permi
     for name in filter(None, (asked.app, asked.service, asked.tenant)):
         if problem := app_name_problem(name):
             raise Refused(f"{name!r} names no app or service: {problem}")
-    found.app, found.service = asked.app, asked.service
+    found.app = asked.app
+    found.service = asked.service
     if tenant:
         found.tenant = find_tenant(store, tenant).meta.name
     elif asked.app:

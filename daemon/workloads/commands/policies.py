@@ -60,7 +60,8 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
         before = table.unique("name", key)
         change = reply.changes.add(name=wanted.meta.name, tenant=wanted.meta.tenant, action=Change.UNCHANGED)
         if before is None:
-            wanted.meta.id, wanted.meta.format = draft.new_id(), 1
+            wanted.meta.id = draft.new_id()
+            wanted.meta.format = 1
             draft.create(wanted)
             change.action = Change.CREATE
         else:

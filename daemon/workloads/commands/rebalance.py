@@ -60,7 +60,9 @@ def plan_rebalance(
 
 
 def _set_requested(state: objects.Rebalancing, asked: bool) -> None:
-    state.asked, state.target, state.service_id = asked, "", ""
+    state.asked = asked
+    state.target = ""
+    state.service_id = ""
 
 
 def _check(settings: objects.RebalanceSettings) -> None:
@@ -73,7 +75,8 @@ def _check(settings: objects.RebalanceSettings) -> None:
 def _moves(moves: list[Move]) -> Iterator[control.PlannedMove]:
     for move in moves:
         name = name_in_cluster(move.task)
-        source, target = move.source.meta.name, move.target.meta.name
+        source = move.source.meta.name
+        target = move.target.meta.name
         yield control.PlannedMove(task=name, from_node=source, to_node=target, why=move.why)
 
 

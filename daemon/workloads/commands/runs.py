@@ -21,7 +21,8 @@ from spec.formatting import names_text
 def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, str]:
     """Ends one run, or all active ones. They are not tried again, and count as failed unless they have a schedule."""
     draft.require_feature_level(ORDER_LEVEL)
-    name, after = f"{service.app}/{service.meta.name}", draft.edit(service)
+    name = f"{service.app}/{service.meta.name}"
+    after = draft.edit(service)
     tasks = [*filter(alive, draft.tasks_of(service.meta.id))]
     if is_job(service.spec):
         numbers = {run.number for run in going(service)}
@@ -53,7 +54,8 @@ def _other_runs(draft: Draft, service: Service) -> str:
 def plan_pause(draft: Draft, service: Service, paused: bool) -> tuple[Service, str]:
     """Holds or resumes a schedule. The times that pass meanwhile are skipped."""
     draft.require_feature_level(ORDER_LEVEL)
-    name, after = f"{service.app}/{service.meta.name}", draft.edit(service)
+    name = f"{service.app}/{service.meta.name}"
+    after = draft.edit(service)
     after.schedule_paused = paused
     if not paused:
         return after, f"{name}: its schedule is resumed"

@@ -59,7 +59,8 @@ class AppFiles:
             self.draft.require_feature_level(WORKLOADS_LEVEL)
         for mount in all_files(spec):
             version = self._version(mount)
-            mount.file_id, mount.version = version.meta.id, version.version
+            mount.file_id = version.meta.id
+            mount.version = version.version
 
     def warnings(self, specs: Mapping[str, objects.ServiceSpec]) -> Iterator[str]:
         """Warns where a new generated secret may take the place of a password that a database has."""
@@ -106,9 +107,11 @@ class AppFiles:
         return newest
 
     def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
-        word, name = format_file_kind(prepared.kind), prepared.meta.name
+        word = format_file_kind(prepared.kind)
+        name = prepared.meta.name
         versions = versions_of(self.draft.store, self.tenant, prepared.kind, name)
-        newest, present = next(reversed(versions), None), self._present(versions)
+        newest = next(reversed(versions), None)
+        present = self._present(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
         if present is not None and prepared.generated:  # a value that a file had so far stays
             kept = self.draft.edit(
@@ -141,7 +144,8 @@ class AppFiles:
         has another owner; one that only another app's earlier releases have is free."""
         if not versions:
             return None
-        newest, services = versions[-1], self.draft.store.table(objects.Service)
+        newest = versions[-1]
+        services = self.draft.store.table(objects.Service)
         if newest.app == self.app:
             own = [] if newest.generated else [each for each in versions if each.app == self.app]
             specs = (each.spec for each in services.by("app", (self.tenant, self.app)) if not each.removing)
@@ -164,7 +168,9 @@ def plan_create_file(
 ) -> control.CreateFileReply:
     """Creates a secret or config, or a new version, which its services get through new tasks. Raises Refused."""
     reply = control.CreateFileReply()
-    tenant, kind, name = prepared.meta.tenant, prepared.kind, prepared.meta.name
+    tenant = prepared.meta.tenant
+    kind = prepared.kind
+    name = prepared.meta.name
     word = format_file_kind(kind)
     newest = newest_of(draft.store, tenant, kind, name)
     if not request.new_version and newest is not None:
@@ -186,7 +192,8 @@ def plan_create_file(
     if newest is not None and not prepared.meta.labels:
         prepared.meta.labels.update(newest.meta.labels)
     if newest is not None:
-        prepared.generated, prepared.outlives_app = newest.generated, newest.outlives_app
+        prepared.generated = newest.generated
+        prepared.outlives_app = newest.outlives_app
     made = create_version(draft, prepared, newest, newest.app if newest is not None else "")
     reply.file.CopyFrom(redacted(made))
     if newest is not None and not request.keep_services:
@@ -201,7 +208,8 @@ def _tenant_of(file: objects.TaskFile) -> tuple[str]:
 def create_version(
     draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile | None, app: str
 ) -> objects.TaskFile:
-    tenant, table = prepared.meta.tenant, unfiltered(draft.store).table(objects.TaskFile)
+    tenant = prepared.meta.tenant
+    table = unfiltered(draft.store).table(objects.TaskFile)
     if len(table.derived(Groups, _tenant_of).ids.get(tenant, ())) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     made = deepcopy(prepared)
@@ -227,7 +235,8 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     for service in users:
         after = draft.edit(service)
         for mount in _mounts(after, file, foreign):
-            mount.file_id, mount.version = file.meta.id, file.version
+            mount.file_id = file.meta.id
+            mount.version = file.version
         new_tasks = after.spec.container != service.spec.container  # else only its routes use it
         if new_tasks and is_job(after.spec):
             after.generation += 1
@@ -255,7 +264,8 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
     word = format_file_kind(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
-    newest, users = versions[-1], sorted({user for file in versions for user in users_of(draft.store, file)})
+    newest = versions[-1]
+    users = sorted({user for file in versions for user in users_of(draft.store, file)})
     if newest.app and not newest.outlives_app and (users or newest.generated):
         raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
     if users:

@@ -43,7 +43,8 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
             why = f"to hold its schedule, run `fairway service pause {service.app}/{service.meta.name}`"
         raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {why}", Kind.NOT_POSSIBLE)
     if service.spec.HasField("autoscale"):
-        low, high = service.spec.autoscale.replicas_min, service.spec.autoscale.replicas_max
+        low = service.spec.autoscale.replicas_min
+        high = service.spec.autoscale.replicas_max
         raise Refused(
             f"service {service.app}/{service.meta.name} cannot be scaled by hand: the number of its tasks follows "
             f"their load, from {low} to {high}; change the bounds of x-fairway.autoscale in its file, or take it out, "

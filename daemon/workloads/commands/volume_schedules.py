@@ -61,7 +61,9 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
     status = volume.backup_status
     status.due_unix_ms = 0
     if policy is None or not policy.cron:
-        status.failure, status.failures, status.owed_since_unix_ms = "", 0, 0
+        status.failure = ""
+        status.failures = 0
+        status.owed_since_unix_ms = 0
     if policy is None or not loses_backups(before, volume):
         return ""
     status.retention_due = True
@@ -69,7 +71,8 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
 
 
 def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
-    known, was = before.backup_status.known, format_retention(before.backup.keep) or "all"
+    known = before.backup_status.known
+    was = format_retention(before.backup.keep) or "all"
     change = f"volume {before.meta.name} keeps fewer backups ({was} -> {format_retention(policy.keep)})"
     if before.backup.cron != policy.cron:
         change += " and has another schedule"

@@ -213,7 +213,8 @@ def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
 
 def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     _check_single(draft, volume)
-    nodes, name = _nodes(draft.store), target.meta.name
+    nodes = _nodes(draft.store)
+    name = target.meta.name
     if force and volume.claim.csi_node_ids:
         claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
         waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
@@ -279,12 +280,15 @@ def give_up_data(draft: Draft, volume: Volume, why: str) -> None:
     if volume.HasField("claim"):
         claims.unbind(volume, draft.new_id)
         volume.ClearField("copies")
-    volume.node_id, volume.problem, volume.unchanged = "", "", False
+    volume.node_id = ""
+    volume.problem = ""
+    volume.unchanged = False
     volume.ClearField("search")
 
 
 def _remove(draft: Draft, volume: Volume, force: bool) -> None:
-    slot, nodes = volume.meta.name.rpartition(".")[2], _nodes(draft.store)
+    slot = volume.meta.name.rpartition(".")[2]
+    nodes = _nodes(draft.store)
     for service, _ in users_of(draft, volume):
         own = has_own_volumes(service.spec) and slot.isdecimal()
         if not own or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
@@ -301,7 +305,9 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
 
 def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     """Yields lines that say where a volume is, what it waits for, and which hosts could take it. Raises Refused."""
-    volume, draft, nodes = find_volume(store, text), Draft(store, now_unix_ms, str), _nodes(store)
+    volume = find_volume(store, text)
+    draft = Draft(store, now_unix_ms, str)
+    nodes = _nodes(store)
     names = {node_id: node.meta.name for node_id, node in nodes.items()}
     yield f"{full_name(volume)}: {format_driver(volume.storage)}; {format_state(volume) or 'ready'}"
     if is_template(draft, volume):
@@ -320,7 +326,8 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
             refusal = draft.pools.refusal(node, [volume])
             yield f"{node.meta.name} {refusal.verb_one if refusal else 'can take it'}."
         return
-    group, claim = Group(draft, volume, nodes), volume.claim
+    group = Group(draft, volume, nodes)
+    claim = volume.claim
     down = "" if group.home and group.home.state == objects.NODE_STATE_READY else ", which does not answer"
     yield f"It is on {names.get(volume.node_id, 'a removed host')}{down}."
     if claim.lease_ms:

@@ -14,7 +14,9 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import join_bridge
 
-HOST, NONE, BRIDGE = "host", "none", "bridge"
+HOST = "host"
+NONE = "none"
+BRIDGE = "bridge"
 
 
 def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:

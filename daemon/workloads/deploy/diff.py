@@ -19,11 +19,13 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tup
     if before == after:
         return [], []
     by_restarts = SERVICE.all_changes(before, after)
-    reasons, quiet = by_restarts[True], by_restarts[False]
+    reasons = by_restarts[True]
+    quiet = by_restarts[False]
     if before.http.port != after.http.port:
         reasons.append(f"serves HTTP on port {after.http.port}" if after.http.port else "serves no HTTP")
     for what in ("networks", "volumes"):
-        was, now = getattr(before, f"external_{what}"), getattr(after, f"external_{what}")
+        was = getattr(before, f"external_{what}")
+        now = getattr(after, f"external_{what}")
         if not (was or now):
             continue
         moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))

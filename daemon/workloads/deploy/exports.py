@@ -16,7 +16,8 @@ from raft.view import unfiltered
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken."""
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
-    ask, askers = HostAccess(EXPORT), (Requester.deploying(store, tenant, app.name, name) for name in names)
+    ask = HostAccess(EXPORT)
+    askers = (Requester.deploying(store, tenant, app.name, name) for name in names)
     if lacking := [each for each in askers if not may_export(store, each)]:
         problems = [f"  service {each.service} wants to {ask.description}" for each in lacking]
         commands = [f"  {ask.command(each)}" for each in lacking]

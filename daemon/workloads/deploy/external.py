@@ -32,7 +32,8 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
     being removed.
     """
     services = app.services.values()
-    networks, volumes = store.table(objects.Network), store.table(objects.Volume).where(is_named)
+    networks = store.table(objects.Network)
+    volumes = store.table(objects.Volume).where(is_named)
     asked_networks = {
         name: app.networks[name].shared_name or name
         for name in sorted({name for spec in services for name in spec.networks})
@@ -67,7 +68,8 @@ def _settle_service(
 
 def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
     """Raises Refused, listing the missing networks and volumes and the commands that create them."""
-    problems, commands = [], []
+    problems = []
+    commands = []
     for what, kind, asked in kinds:
         present, known = (_called(each.table(kind), tenant) for each in (store, caller_view(store)))
         missing = {name: wanted for name, wanted in asked.items() if wanted not in present}

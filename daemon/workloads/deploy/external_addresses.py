@@ -37,7 +37,8 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Checks the permissions of new addresses only, so that no upgrade or new limit blocks a service's next deploy."""
-    problems, commands = [], []
+    problems = []
+    commands = []
     of_app = Requester.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
         asker = replace(of_app, service=name)

@@ -39,8 +39,11 @@ def image_finder(draft: Draft, app: control.AppSpec, pins: Pins, to_build: Colle
     """Returns a function that resolves a name. With `pins.renames`, the app gets its own copy of an image that only
     another app has, if the caller may use that one. A name in `to_build` never stands for an image that the caller
     cannot see. Raises Refused."""
-    store, tenant = draft.store, app.tenant or DEFAULT_TENANT
-    scopes, pinned, to_name = app_scopes(store, tenant, app.name), {}, {}
+    store = draft.store
+    tenant = app.tenant or DEFAULT_TENANT
+    scopes = app_scopes(store, tenant, app.name)
+    pinned = {}
+    to_name = {}
     for name in sorted({image for _, image, _, _ in _images(app)}.intersection(pins.digests)):
         digest = pins.digests[name]
         own = image_of_digest(store, scopes, digest)

@@ -58,14 +58,13 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Missi
     asked = implied_access(store, tenant, app.services[name], app.services)
     if not asked:
         return []
-    asker, permissions = Requester.deploying(store, app.tenant, app.name, name), permissions_of(store)
+    asker = Requester.deploying(store, app.tenant, app.name, name)
+    permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
     nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
     for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
-        own, wanted = (
-            required_access(app.services[each].container),
-            constraints.parse_all(app.services[each].constraints),
-        )
+        own = required_access(app.services[each].container)
+        wanted = constraints.parse_all(app.services[each].constraints)
         nodes = [
             node
             for node in nodes
@@ -88,7 +87,8 @@ def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[
 
 def check_debug(store: Store, task: objects.Task) -> None:
     """Raises Refused (DENIED) unless a debug container may join the task's namespaces and trace its processes."""
-    asker, container = Requester.of(task), spec_of(task).container
+    asker = Requester.of(task)
+    container = spec_of(task).container
     deployed = deployed_specs(store, asker)
     asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
     owner = deployed.get(container.sharing.processes, spec_of(task)).container
@@ -159,7 +159,8 @@ def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> It
     yield from beyond("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", why)
     if tenant is None:
         return
-    shares, resources = spec.container.shares, spec.resources
+    shares = spec.container.shares
+    resources = spec.resources
     fair = SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000  # what it has without cpu_shares
     yield from beyond("cpu_shares", shares.cpu_shares, fair, "SYS_NICE", f"for cpu_shares above {fair}")
     if memory_bytes := resources.memory_limit_bytes:

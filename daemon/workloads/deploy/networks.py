@@ -15,7 +15,8 @@ from spec.app import DEFAULT_TENANT
 def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppReply) -> None:
     """Plans the networks in use. Unused ones are only reported: the orchestrator deletes each when its last task is
     gone."""
-    tenant, table = app.tenant or DEFAULT_TENANT, draft.store.table(objects.Network)
+    tenant = app.tenant or DEFAULT_TENANT
+    table = draft.store.table(objects.Network)
     used = {name for spec in app.services.values() for name in spec.networks if name not in spec.external_networks}
     known = {network.meta.name: network for network in table.by("app", (tenant, app.name))}
     for name in sorted(used):
@@ -29,9 +30,11 @@ def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppRepl
             draft.create(lease)
             draft.create(network)
             reply.networks_created.append(name)
-        network.internal, network.ipv6_disabled = spec.internal, spec.ipv6_disabled
+        network.internal = spec.internal
+        network.ipv6_disabled = spec.ipv6_disabled
         network.ipv6_wanted = bool(spec.ipv6_wanted_line)
-        network.closed, network.shared_name = spec.closed, spec.shared_name
+        network.closed = spec.closed
+        network.shared_name = spec.shared_name
         set_labels(network.meta, spec.labels)
     if leaving := known.keys() - used:
         elsewhere = external_ids(draft.store)

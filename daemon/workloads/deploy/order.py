@@ -145,7 +145,8 @@ class Order:
 
     def _keep_version(self, service: Service) -> None:
         """Keeps a schedule on its version until the switch, and one-off tasks until the migrations have worked."""
-        name, transition = service.meta.name, service.transition
+        name = service.meta.name
+        transition = service.transition
         before = self._before.get(name, Service())
         is_scheduled = service.spec.HasField("schedule")
         waits = self._starting if is_scheduled else self._unfinished and not is_job(service.spec)
@@ -163,7 +164,8 @@ class Order:
     def _wait_for_migrations(self, service: Service) -> None:
         """Holds back a service that has the image of a migration, even without `depends_on`. A new service beside a
         new migration is not held, since that may be waiting for it."""
-        name, transition = service.meta.name, service.transition
+        name = service.meta.name
+        transition = service.transition
         transition.ClearField("depends_on")
         if not self._holds_code or name not in self._starting or name in self._needed_to_migrate:
             return
@@ -183,7 +185,8 @@ class Order:
 
         A renamed service must never run beside itself on the same data. Nor may a renamed job, which stays paused.
         """
-        name, known = service.meta.name, service.transition.predecessors
+        name = service.meta.name
+        known = service.transition.predecessors
         before = self._before.get(name, Service())
         gained = _held_alone(service.spec) - _held_alone(before.spec)
         if is_job(service.spec) or name in self._migrations:

@@ -59,7 +59,8 @@ def check_permissions(
     allowing: list[tuple[HostAccess, Requester, str]] = []
     of_app = Requester.deploying(store, app.tenant, app.name, "")
     for name in sorted(app.services if names is None else names):
-        spec, asker = app.services[name], replace(of_app, service=name)
+        spec = app.services[name]
+        asker = replace(of_app, service=name)
         node, lacking = _best(nodes, spec, asker, permissions)
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.description}")

@@ -84,13 +84,15 @@ def plan_deploy(
     """
     store = draft.store
     asked, of_networks = resolve_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
-    written, app = app, resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
+    written = app
+    app = resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
     if not checked or app is not written:
         check_app(app)
     whole = app = settle_volume_options(app, KeyPath(Diagnostics()))
     if only:
         _check_part(draft, app, only)
-        asked, app = part_of(asked, only), part_of(app, only)
+        asked = part_of(asked, only)
+        app = part_of(app, only)
     app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)
@@ -187,16 +189,19 @@ class _Deploy:
     def _resolve_references(self) -> None:
         """Resolves external links, networks and volumes, shared networks and init images, in a copy of the app."""
         if any(link.external for spec in self.app.services.values() for link in spec.links):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
             resolve_external_links(self.store, self.tenant, self.app)
         if any(spec.container.network_of or spec.container.network_shared for spec in self.whole.services.values()):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
             settle_network_sharing(self.app, self.whole)
         init = [name for name in sorted(self.app.services) if self.app.services[name].container.init_tasks]
         if init or names_external(self.app):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
         if names_external(self.app):
             resolve_external(self.store, self.tenant, self.app)
@@ -208,7 +213,8 @@ class _Deploy:
     def _resolve_files(self) -> None:
         """Resolves the versions of secrets and configs, in a copy of the app."""
         if any(all_files(spec) for spec in self.app.services.values()):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
             settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.whole))
             for name in sorted(self.app.services):
@@ -250,7 +256,8 @@ class _Deploy:
     def volumes(self) -> None:
         if not self.app.volumes:
             return
-        table, draft = self.store.table(objects.Volume), self.draft
+        table = self.store.table(objects.Volume)
+        draft = self.draft
         for name in sorted(self.app.volumes):
             spec = self.app.volumes[name]
             if spec.external:
@@ -281,7 +288,8 @@ class _Deploy:
             if before.driver_options != spec.driver_options:
                 self.reply.warnings.append(f"volume {name} exists already and keeps the options that it has")
             volume = draft.edit(before)
-            volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
+            volume.shared_name = spec.shared_name
+            volume.seeded = before.seeded or spec.seeded
             if spec.HasField("storage") or before.HasField("storage"):
                 self._change_storage(draft, before)
             change_policy(draft, before, self.app, self.reply)

@@ -24,7 +24,8 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
     own = {service.meta.id for service in known.values()}
     taken: dict[tuple[str, int], list[HostPort]] = {}
-    nodes, grants = list(store.table(objects.Node)), PortGrants(store, tenant)
+    nodes = list(store.table(objects.Node))
+    grants = PortGrants(store, tenant)
     for held in (*_fixed_ports(settled), *_taken(store, own)):
         taken.setdefault(held[:2], []).append(held)
     # What services have already comes first, so that no other one is given it.

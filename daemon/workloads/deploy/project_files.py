@@ -14,7 +14,8 @@ from spec.app import DEFAULT_TENANT
 def check_held(store: Store, app: control.AppSpec) -> None:
     """Raises Refused unless the caller can access each mounted project file, or the app already mounts it."""
     tenant = app.tenant or DEFAULT_TENANT
-    scopes, services = app_scopes(store, tenant, app.name), store.table(objects.Service).by("app", (tenant, app.name))
+    scopes = app_scopes(store, tenant, app.name)
+    services = store.table(objects.Service).by("app", (tenant, app.name))
     mounted = {digest for service in services for digest in project_file_digests(service.spec.container)}
     for name in sorted(app.services):
         for mount in app.services[name].container.mounts:

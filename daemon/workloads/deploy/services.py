@@ -122,10 +122,8 @@ class ServiceChanges:
         return service
 
     def _create(self, name: str) -> None:
-        meta, spec = (
-            new_meta(self.draft, self.stored_app.meta.tenant, name, self._labels(name)),
-            self.app.services[name],
-        )
+        meta = new_meta(self.draft, self.stored_app.meta.tenant, name, self._labels(name))
+        spec = self.app.services[name]
         service = objects.Service(meta=meta, app=self.app.name, spec=spec, generation=1)
         service.deployed, service.skipped = self.stored_app.generation, self.is_skipped(name)
         service.image_digest = self.digest(name, None)

@@ -77,7 +77,8 @@ def resolved_app(store: Store, app: control.AppSpec, tenant: str) -> control.App
 def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
     """Applies the tenant's default limits, raised to the service's reservation so that the spec stays valid."""
     tenant = store.table(objects.Tenant).unique("name", name) or objects.Tenant()
-    cpu, memory = tenant.cpu_limit_default_millis, tenant.memory_limit_default_bytes
+    cpu = tenant.cpu_limit_default_millis
+    memory = tenant.memory_limit_default_bytes
     processes = tenant.processes_max if tenant.processes_max < PROCESSES_DEFAULT else 0
     if not (cpu or memory or processes):
         return app
@@ -96,7 +97,8 @@ def resolve_external_links(store: Store, tenant: str, app: control.AppSpec) -> N
     for name in sorted(app.services):
         for link in app.services[name].links:
             if link.external:
-                link.service, link.external = _linked_service(store, tenant, name, link.service), False
+                link.service = _linked_service(store, tenant, name, link.service)
+                link.external = False
 
 
 def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:

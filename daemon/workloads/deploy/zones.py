@@ -21,7 +21,8 @@ from spec.zones import is_kept
 
 def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list[str]:
     """Returns the zone of each slot, from slot 1. A slot keeps its zone from `before` while that has room."""
-    room, zones = Counter(counts), []
+    room = Counter(counts)
+    zones = []
     for slot in range(1, sum(counts.values()) + 1):
         zone = before.get(slot, "")
         zones.append(zone if room[zone] > 0 else "")

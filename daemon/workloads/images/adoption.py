@@ -18,7 +18,8 @@ def adopt_images(draft: Draft, tenant: str) -> None:
     """Copies the images that the tenant's services name, and those that its services, revisions and tasks use.
     Registry logins are not copied, because they give access to more than the tenant has used."""
     store = draft.store
-    store, scope = unfiltered(store), ImageScope(tenant)
+    store = unfiltered(store)
+    scope = ImageScope(tenant)
     copies: dict[str, objects.Image] = {}
     for service in store.table(objects.Service):
         for name in image_names(service.spec.container) if tenant_of(service) == tenant else ():

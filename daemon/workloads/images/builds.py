@@ -36,7 +36,8 @@ def importer_for(store: Store, importer: Importer, name: str, build: objects.Ima
     """Returns the importer with the scopes for an image of this name. Raises Refused."""
     if build is None:
         return importer
-    store, scope = unfiltered(store), importer.scopes[0]
+    store = unfiltered(store)
+    scope = importer.scopes[0]
     app = store.table(objects.App).unique("name", (importer.tenant, build.app))
     is_preview = build.for_preview or (app is not None and bool(app.lifetime_ms))
     if not is_preview and (not build.by_deploy or (not scope.app and _may_take(store, scope, name, build.app))):

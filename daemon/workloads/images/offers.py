@@ -51,7 +51,8 @@ class Offers:
         if is_on_demand(feature_level_of(self._context.store), len(nodes)):
             ready = list(filter(keeps_all_images, ready))
         with contextlib.ExitStack() as stack:
-            queues, scopes = [], []
+            queues = []
+            scopes = []
             for node in ready[:HOSTS_MAX]:
                 queue, waiting = trio.open_memory_channel[OfferedLayer](len(manifest.layers))
                 queues.append(stack.enter_context(queue))
@@ -60,7 +61,8 @@ class Offers:
 
             def offer(layer: Blob) -> None:
                 offered = OfferedLayer(digest=layer.digest, size_bytes=layer.size_bytes)
-                offered.manifest_digest, offered.image_size_bytes = manifest.digest, manifest.total_bytes
+                offered.manifest_digest = manifest.digest
+                offered.image_size_bytes = manifest.total_bytes
                 for queue in queues:
                     with contextlib.suppress(trio.BrokenResourceError):  # that host has declined
                         queue.send_nowait(offered)

@@ -97,7 +97,8 @@ class _ImageNamer:
     a release or a task is made of it."""
 
     def __init__(self, draft: Draft, importer: Importer, replace_apps: bool) -> None:
-        self._draft, self._store = draft, draft.store
+        self._draft = draft
+        self._store = draft.store
         self._importer = importer
         self._replace_apps = replace_apps
         self._given: set[tuple[ImageScope, str]] = set()  # with the manifest digest
@@ -105,7 +106,8 @@ class _ImageNamer:
         self._created = 0
 
     def give(self, name: str, content: objects.Image) -> objects.Image:
-        importer, scopes = self._importer, self._importer.scopes
+        importer = self._importer
+        scopes = self._importer.scopes
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
             self._draft.require_feature_level(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
@@ -135,7 +137,8 @@ class _ImageNamer:
     def _put(self, scope: ImageScope, name: str, content: objects.Image, *, displace: bool = True) -> objects.Image:
         known = image_named(self._store, scope, name)
         after = deepcopy(content)
-        after.app, after.unused_since_unix_ms = scope.app, 0
+        after.app = scope.app
+        after.unused_since_unix_ms = 0
         self._given.add((scope, content.manifest_digest))
         if scope != SHARED:
             after.origin = origin_of(content)

@@ -69,7 +69,8 @@ class Progress:
     def note(self, layer: Blob, done_bytes: int, here: bool) -> None:
         entry = self.by_digest.get(layer.digest)
         if entry is not None:
-            entry.done_bytes, entry.here = done_bytes, here
+            entry.done_bytes = done_bytes
+            entry.here = here
 
 
 @dataclass(frozen=True)
@@ -112,7 +113,8 @@ class ImagePulls:
                 lacking = tuple(scope for scope, image in found.items() if image is None)
                 if known is not None and not lacking:
                     return known, True
-                importer, known = importer._replace(scopes=lacking), None
+                importer = importer._replace(scopes=lacking)
+                known = None
             check_origin(store, importer.tenant, f"image {text}", repository_of(name))
             try:
                 with trio.fail_after(PULL_S_MAX):
@@ -146,7 +148,9 @@ class ImagePulls:
         return registries.sources(self._context.store, importer.tenant, parts, self._password_of)
 
     async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
-        store, importer, parts = self._context.store, pull.importer, pull.parts
+        store = self._context.store
+        importer = pull.importer
+        parts = pull.parts
         sources = self.sources(importer, parts)
         async with self.limiter.slot(PULLS, importer) as reservation, self.puller(importer) as puller:
             if known is not None and known.node_ids and allows(store, importer.tenant, origin_of(known)):
@@ -163,7 +167,8 @@ class ImagePulls:
         return store.get(objects.Image, image.meta.id) or image, False
 
     async def _fetch(self, pull: _Pull, puller: Puller, resolved: Resolved) -> objects.Image:
-        progress, manifest = pull.progress, resolved.manifest
+        progress = pull.progress
+        manifest = resolved.manifest
         progress.begin(manifest.layers)
         logger.info("pulling image %s (%s) for tenant %s", pull.name, resolved.digest, pull.importer.tenant)
         # Other hosts wait for the end of the pull, and no task may ever need the image on this one.
@@ -182,7 +187,8 @@ class ImagePulls:
         return images[0]
 
     def _arrival(self, pull: _Pull, image: LoadedImage, resolved: Resolved) -> Plan[list[objects.Image]]:
-        arrived, node_id = [NewImage(image, resolved.digest, clock.unix_ms())], self._context.identity.node_id
+        arrived = [NewImage(image, resolved.digest, clock.unix_ms())]
+        node_id = self._context.identity.node_id
         return lambda draft: plan_arrival(draft, pull.importer, arrived, node_id, replace_apps=pull.refresh)
 
     async def _confirm(self, pull: _Pull, known: objects.Image) -> objects.Image:

@@ -47,7 +47,8 @@ def with_cluster_settings(store: Store, own: objects.Registry) -> objects.Regist
     if shared is None or shared.meta.id == own.meta.id:
         return own
     merged = deepcopy(own)
-    merged.insecure, merged.ca_pem = own.insecure or shared.insecure, own.ca_pem or shared.ca_pem
+    merged.insecure = own.insecure or shared.insecure
+    merged.ca_pem = own.ca_pem or shared.ca_pem
     merged.mirrors[:] = own.mirrors or shared.mirrors
     return merged
 
@@ -61,7 +62,8 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
     after = objects.Registry()
     if known is not None:
         after.CopyFrom(known)
-    after.meta.name, after.meta.format = checked_name(request.registry), 1
+    after.meta.name = checked_name(request.registry)
+    after.meta.format = 1
     if request.HasField("insecure"):
         after.insecure = request.insecure
     if request.HasField("allow_internal"):
@@ -73,13 +75,18 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
     if request.logout:
         if not (after.user or after.credential_helper):
             raise Refused(f"there are no credentials for registry {after.meta.name}", Kind.NOT_POSSIBLE)
-        after.user, after.sealed_password, after.credential_helper = "", b"", ""
+        after.user = ""
+        after.sealed_password = b""
+        after.credential_helper = ""
     if request.HasField("credential_helper"):
         after.credential_helper = request.credential_helper
     if request.credential_helper:
-        after.user, after.sealed_password = "", b""
+        after.user = ""
+        after.sealed_password = b""
     if request.HasField("login"):
-        after.user, after.sealed_password, after.credential_helper = request.login.user, sealed, ""
+        after.user = request.login.user
+        after.sealed_password = sealed
+        after.credential_helper = ""
     return after
 
 

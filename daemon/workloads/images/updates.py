@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 CHECKS_AT_ONCE_MAX = 4  # of one tenant
 CHECK_S_MAX = 120.0  # of one image
-AGAIN_S, AGAIN_AFTER_FAILURE_S = 86_400.0, 3_600.0  # for the alert
+AGAIN_S = 86_400.0  # for the alert
+AGAIN_AFTER_FAILURE_S = 3_600.0
 POLL_INTERVAL_S = 600.0
 
 T = TypeVar("T")
@@ -62,7 +63,8 @@ class ImageUpdates:
     """Checks images on the leader. `of_services` holds the last result of each service that wants the alert, by id."""
 
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
-        self._voter, self._pulls = voter, pulls
+        self._voter = voter
+        self._pulls = pulls
         self._limiters: dict[str, trio.CapacityLimiter] = {}
         self._checked: dict[_RunningImage, tuple[ImageUpdate, float]] = {}  # with the time of the next check
         self.of_services: dict[str, ImageUpdate] = {}
@@ -81,7 +83,8 @@ class ImageUpdates:
         return [found[each] for each in sorted(found)]
 
     async def _work(self) -> None:
-        store, now_s = self._voter.store, trio.current_time()
+        store = self._voter.store
+        now_s = trio.current_time()
         wanted = {each.meta.id: _running(store, each) for each in store.table(objects.Service).where(_wants_alert)}
         images = set(wanted.values())
         self._checked = {each: last for each, last in self._checked.items() if each in images and last[1] > now_s}
@@ -101,7 +104,8 @@ class ImageUpdates:
         if not running.pulled or (at and ":" not in tagged.rpartition("/")[2]):
             update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
             return
-        store, tenant = self._voter.store, running.tenant
+        store = self._voter.store
+        tenant = running.tenant
         importer = Importer(tenant, (tenant_scope(store, tenant),), untrusted or tenant in Strictness(store))
         update.state = ImageUpdate.STATE_UNKNOWN
         async with self._limiters.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
@@ -134,7 +138,8 @@ async def _ask(
     if digest == running.digest:
         update.state = ImageUpdate.STATE_CURRENT
     else:
-        update.state, update.new_digest = ImageUpdate.STATE_NEW_DIGEST, digest
+        update.state = ImageUpdate.STATE_NEW_DIGEST
+        update.new_digest = digest
     if any(map(str.isdigit, tag)):
         tags = await _first(sources, puller.tags)
         update.newer_tag, update.newer_major_tag = await trio.to_thread.run_sync(newer_tags, tag, tags)

@@ -18,7 +18,8 @@ from proto.rules.levels import RELEASES_LEVEL
 from proto.storage_pb2 import Trashed
 from raft.store import Store
 
-LIFETIME_MS_MIN, LIFETIME_MS_MAX = 60_000, 366 * 86_400_000
+LIFETIME_MS_MIN = 60_000
+LIFETIME_MS_MAX = 366 * 86_400_000
 OVERDUE_GRACE_MS = 3_600_000
 
 Expiry = tuple[str, int]  # the id of an app, and the time that its last deploy has set

@@ -74,7 +74,8 @@ def release_changes(before: Release, after: Release) -> control.PlanAppReply:
         networks_removed=sorted(set(before.networks) - set(after.networks)),
     )
     for name in sorted({*before.services, *after.services}):
-        was, now = before.services.get(name), after.services.get(name)
+        was = before.services.get(name)
+        now = after.services.get(name)
         change = reply.changes.add(service=name)
         change.replicas_before, change.replicas_after = (
             (each or ReleasedService()).spec.replicas for each in (was, now)

@@ -80,7 +80,8 @@ def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Out
     if not is_news or before.state not in (Release.STATE_GOING, Release.STATE_FAILED):
         return before
     release = draft.edit(before)
-    release.state, release.message = outcome.state, outcome.message
+    release.state = outcome.state
+    release.message = outcome.message
     note_results(draft.store, app, release)
     return release
 

@@ -33,7 +33,8 @@ def promote(
 ) -> Promotion:
     """Matches services by name. `built`: the images that the app's files say how to build. Raises Refused."""
     promotion = Promotion(deepcopy(asked), _release(store, asked.tenant, source, now_unix_ms))
-    release, of_release = promotion.release, f"release {promotion.release.number} of {promotion.release.app}"
+    release = promotion.release
+    of_release = f"release {promotion.release.number} of {promotion.release.app}"
     if not set(asked.services).intersection(release.services):
         raise Refused(f"{of_release} has none of these services", Kind.NOT_POSSIBLE)
     for name in sorted(asked.services):
@@ -69,7 +70,8 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
     release = require_specs(find_release(store, app, source.number))
     if source.number:
         return release
-    releases, how = releases_of(store, app), ""
+    releases = releases_of(store, app)
+    how = ""
     if release.state != Release.STATE_DONE and outcome_of(store, app, release, now_unix_ms, settle=False) != DONE:
         how = "has failed" if release.state == Release.STATE_FAILED else "has not finished"
     for name, service in sorted(services_of(store, app).items()):
@@ -91,7 +93,8 @@ def _is_stand_in(store: Store, tested: ReleasedService, image: str) -> bool:
 
 
 def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built: Collection[str], source: str) -> None:
-    ours, theirs = promotion.app.services[name].container, tested.spec.container
+    ours = promotion.app.services[name].container
+    theirs = tested.spec.container
     if ours.image not in built and ours.image != theirs.image and any(map(_holds_data, ours.mounts)):
         raise Refused(  # such as another major version of a database
             f"service {name} keeps data, and has the image {ours.image} here but {theirs.image} in {source}; "

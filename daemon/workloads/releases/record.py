@@ -40,7 +40,8 @@ def plan_release(
     if feature_level_of(store) < RELEASES_LEVEL:
         return
     changed = {each.service for each in reply.changes if _is_change(each)}
-    stored, releases = services_of(store, app), releases_of(store, app)
+    stored = services_of(store, app)
+    releases = releases_of(store, app)
     services = _drafted_services(draft, app)
     networks = _networks_of(draft, app, services, earlier=False)
     if releases and not changed and not release.back_to and _is_unchanged(releases, stored, networks):
@@ -102,7 +103,8 @@ def _record_earlier_state(
     release = Release(changed=sorted(services))
     _store(draft, app, release, services, cipher, earlier=True)
     outcome = outcome_of(draft.store, app, release, draft.now_unix_ms, settle=False)
-    release.state, release.message = (UNFINISHED if outcome == GOING else outcome).state, outcome.message
+    release.state = (UNFINISHED if outcome == GOING else outcome).state
+    release.message = outcome.message
     note_results(draft.store, app, release)
     return release
 
@@ -124,7 +126,9 @@ def _store(
 ) -> None:
     app.release += 1
     release.meta.CopyFrom(objects.Meta(id=draft.new_id(), name=str(app.release), tenant=app.meta.tenant, format=1))
-    release.app, release.number, release.state = app.meta.name, app.release, Release.STATE_GOING
+    release.app = app.meta.name
+    release.number = app.release
+    release.state = Release.STATE_GOING
     if release.HasField("commit"):
         commit = release.commit
         commit.id, commit.subject = commit.id[:COMMIT_CHARACTERS_MAX], commit.subject[:COMMIT_CHARACTERS_MAX]
@@ -134,7 +138,8 @@ def _store(
             released.spec.CopyFrom(service.spec)
         released.spec.restarted = 0
         released.labels.update(service.meta.labels)
-        released.image_digest, released.service_id = service.image_digest, service.meta.id
+        released.image_digest = service.image_digest
+        released.service_id = service.meta.id
         released.generation = service.generation
     for name, network in _networks_of(draft, app, services, earlier).items():
         release.networks[name].CopyFrom(network)
@@ -176,7 +181,8 @@ def _networks_of(
 
 
 def _delete_oldest(draft: Draft, releases: Sequence[Release]) -> None:
-    previous, size_bytes = previous_release(releases), 0
+    previous = previous_release(releases)
+    size_bytes = 0
     for count, release in enumerate(releases, start=1):
         size_bytes += release.ByteSize()
         if count > 1 and release is not previous and (count > RELEASES_MAX or size_bytes > RELEASES_BYTES_MAX):

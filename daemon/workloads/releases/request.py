@@ -43,7 +43,9 @@ def plan_request(
     draft: Draft, request: control.DeployAppRequest, by: Deployer
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Returns what `plan_deploy` does. Raises Refused."""
-    store, app, pins = draft.store, request.app, Pins(request.image_digests)
+    store = draft.store
+    app = request.app
+    pins = Pins(request.image_digests)
     lifetime_ms = lifetime_of(store, app, request.lifetime_ms)
     release = Release(actor=by.actor, roll_back_on_failure=app.roll_back_on_failure)
     if request.HasField("commit"):
@@ -58,8 +60,11 @@ def plan_request(
     if request.HasField("from_release"):
         require_level(store, RELEASES_LEVEL, "releases")
         promotion = promote(store, app, request.from_release, to_build, draft.now_unix_ms)
-        app, pins, to_build = promotion.app, Pins(promotion.digests, renames=True, own=to_build), ()
-        release.images_from.app, release.images_from.number = promotion.release.app, promotion.release.number
+        app = promotion.app
+        pins = Pins(promotion.digests, renames=True, own=to_build)
+        to_build = ()
+        release.images_from.app = promotion.release.app
+        release.images_from.number = promotion.release.number
         release.ClearField("commit")  # the code is that of the images
         if promotion.release.HasField("commit"):
             release.commit.CopyFrom(promotion.release.commit)
@@ -73,7 +78,8 @@ def plan_request(
             if release.HasField("commit"):
                 release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
-    is_copy, planned = bool(lifetime_ms) or request.HasField("from_release"), to_build if by.plan_only else None
+    is_copy = bool(lifetime_ms) or request.HasField("from_release")
+    planned = to_build if by.plan_only else None
     try:
         reply, stored = plan_deploy(
             draft,

@@ -31,5 +31,6 @@ def plan_automatic_revert(draft: Draft, service_id: str, admit: Admit) -> None:
     except Refused as refused:
         failed = draft.edit(service).rollout
         failed.state = Rollout.STATE_FAILED
-        failed.reverting, failed.revert_refused = False, True
+        failed.reverting = False
+        failed.revert_refused = True
         failed.message += f"; {refused.message}"

@@ -65,7 +65,8 @@ def plan_rollback(
     draft: Draft, stored: objects.App, asked: Rollback, cipher: VariableCipher
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts the rollback as a new release, and returns its changes and the app. Raises Refused."""
-    store, reply = draft.store, control.PlanAppReply()
+    store = draft.store
+    reply = control.PlanAppReply()
     current = find_release(store, stored)
     target = cipher.opened(require_specs(_target(store, stored, asked.to_release)))
     running = {name: cipher.opened(each) for name, each in services_of(store, stored).items()}
@@ -86,7 +87,8 @@ def plan_rollback(
         release.commit.CopyFrom(target.commit)
     skipped = set() if asked.run_jobs else {name for name in app.services if _would_rerun(app, name, target, running)}
     for name in sorted(app.services):
-        spec, released = app.services[name], release.services[name]
+        spec = app.services[name]
+        released = release.services[name]
         released.spec.CopyFrom(spec)
         released.spec.replicas, released.completed = (
             target.services[name].spec.replicas,
@@ -108,7 +110,8 @@ def plan_rollback(
 def _target(store: Store, app: objects.App, number: int) -> Release:
     if number:
         return find_release(store, app, number)
-    releases, name = releases_of(store, app), app.meta.name
+    releases = releases_of(store, app)
+    name = app.meta.name
     if (previous := previous_release(releases)) is None:
         hint = f"; choose one from `fairway history {name}` with --to" if releases[1:] else ""
         raise Refused(f"{name} has no earlier release that worked{hint}", Kind.NOT_POSSIBLE)
@@ -130,25 +133,29 @@ def _settle_files(
     works. Yields a warning for each secret of the app's own files that goes back."""
     present = {(each.kind, each.name): each for each in all_files(running.spec)} if running is not None else {}
     for mount in all_files(spec):
-        file, now = store.get(objects.TaskFile, mount.file_id), present.get((mount.kind, mount.name))
+        file = store.get(objects.TaskFile, mount.file_id)
+        now = present.get((mount.kind, mount.name))
         if file is not None and file.app == release.app and not file.generated:
             if mount.kind != objects.FILE_KIND_SECRET:
                 continue
             if asked.newest_secrets:
                 versions = versions_of(store, release.meta.tenant, mount.kind, mount.name)
                 last = [each for each in versions if each.app == release.app][-1]
-                mount.file_id, mount.version = last.meta.id, last.version
+                mount.file_id = last.meta.id
+                mount.version = last.version
             elif now is not None and now.version > mount.version:
                 yield (
                     f"secret {mount.name} goes back to version {mount.version}; if a database has the newer value "
                     f"already, run: fairway rollback {release.app} --to {release.number} --newest-secrets"
                 )
         elif now is not None:
-            mount.file_id, mount.version = now.file_id, now.version
+            mount.file_id = now.file_id
+            mount.version = now.version
         elif (newest := newest_of(store, release.meta.tenant, mount.kind, mount.name)) is not None:
             is_same_owner = newest.app in ("", release.app) or (file is not None and file.app == newest.app)
             if is_same_owner:  # else another app has taken the name since
-                mount.file_id, mount.version = newest.meta.id, newest.version
+                mount.file_id = newest.meta.id
+                mount.version = newest.version
 
 
 def _settle_external_networks(store: Store, release: Release, spec: objects.ServiceSpec) -> None:
@@ -224,7 +231,9 @@ def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping
 
 def _would_rerun(app: control.AppSpec, name: str, target: Release, running: Mapping[str, objects.Service]) -> bool:
     """Returns whether the service runs once for each version, as a migration does, and would now run again."""
-    spec, released, now = app.services[name], target.services[name], running.get(name)
+    spec = app.services[name]
+    released = target.services[name]
+    now = running.get(name)
     if is_job(spec):
         runs_once = not spec.HasField("schedule")
     else:
@@ -240,7 +249,8 @@ class _WayBack(ServiceChanges):
     skipped: set[str] = field(default_factory=set)
 
     def digest(self, name: str, before: objects.Service | None) -> str:
-        spec, released = self.app.services[name], self.target.services[name]
+        spec = self.app.services[name]
+        released = self.target.services[name]
         if released.image_digest or before is None or before.spec.container.image != spec.container.image:
             return released.image_digest
         return before.image_digest
@@ -252,6 +262,7 @@ class _WayBack(ServiceChanges):
         return []
 
     def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
-        back_to, reason = self.target.services[after.meta.name].generation, f"back to release {self.target.number}"
+        back_to = self.target.services[after.meta.name].generation
+        reason = f"back to release {self.target.number}"
         start_rollout(before, after, [reason], self.draft.now_unix_ms, back_to, len(self.app.services))
         after.rollout.of_app = True

@@ -101,7 +101,8 @@ def _under_way(service: objects.Service) -> bool:
 
 def _step(service: objects.Service, request: control.SteerRolloutRequest) -> str:
     """Pauses, resumes or promotes `service` in place, and returns a message for the operator."""
-    rollout, name = service.rollout, f"{service.app}/{service.meta.name}"
+    rollout = service.rollout
+    name = f"{service.app}/{service.meta.name}"
     match request.action:
         case Request.PAUSE:
             if rollout.state != Rollout.STATE_FAILED:

@@ -33,7 +33,8 @@ from spec.volumes.trash import Entry
 
 POLL_INTERVAL_S = 5.0
 STOP_S_MAX = 600.0  # until the tasks of a volume have stopped
-SWAP_S_MAX, SWAP_RETRY_S = 600.0, 2.0  # for a host that does not answer
+SWAP_S_MAX = 600.0  # for a host that does not answer
+SWAP_RETRY_S = 2.0
 CHUNKS_AHEAD_MAX = 2
 
 
@@ -91,7 +92,8 @@ async def _refill(voter: VoterContext, first: Volume) -> None:
 
 
 async def _copy(voter: VoterContext, volume: Volume) -> None:
-    store, refill = voter.store, volume.refill
+    store = voter.store
+    refill = volume.refill
     with trio.move_on_after(STOP_S_MAX):
         while any(uses(task, volume) and not gone(task) for task in store.table(Task).by("node", volume.node_id)):
             await store.changed(store.revision)
@@ -105,7 +107,8 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
     first = ImportVolumeRequest()
     target = first.start
     target.CopyFrom(VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=True))
-    target.trash_id, target.path = refill.id, entry.record.path
+    target.trash_id = refill.id
+    target.path = entry.record.path
     if entry.volume.meta.id == volume.meta.id and volume.storage.driver == IMAGE and not target.path:
         target.swap_id = entry.id
         await _swap(voter, volume, first)

@@ -50,7 +50,8 @@ def secrets_of(store: Store, entry: Entry) -> list[TaskFile]:
 
 
 def describe(store: Store, entry: Entry) -> TrashEntry:
-    volume, record = entry.volume, entry.record
+    volume = entry.volume
+    record = entry.record
     return TrashEntry(
         id=entry.id,
         tenant=tenant_of(volume),
@@ -80,7 +81,8 @@ def store_unused(draft: Draft, entries: Iterable[Entry]) -> None:
 def _unused_entries(store: Store) -> Iterator[Entry]:
     """Yields the folders that no volume uses. They keep their ids, by which a search or `volume adopt` finds them."""
     for node, data in unused_data.all_unused(store):
-        find, meant = data.find, unused_data.meant_for(store, data)
+        find = data.find
+        meant = unused_data.meant_for(store, data)
         volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
         while (
             taken := unfiltered(store).get(Volume, volume_id)

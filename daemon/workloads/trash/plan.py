@@ -128,7 +128,8 @@ def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields what does not fit into the part of a quota that the tenant leaves free."""
     owned = TenantObjects(store, "")
     for tenant, group in _by((each for each in entries if each.is_whole), tenant_of).items():
-        quota, isolated = quota_of(store, tenant), isolated_tenant(store, tenant)
+        quota = quota_of(store, tenant)
+        isolated = isolated_tenant(store, tenant)
         if quota.HasField("disk_bytes"):
             counted = [each for each in group if isolated or each.volume.storage.size_bytes]
             yield from _beyond(counted, quota.disk_bytes - sized_bytes(owned.of(tenant)) - written_bytes(isolated))

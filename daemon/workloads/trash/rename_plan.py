@@ -25,7 +25,8 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
         raise Refused("the old and the new name must differ")
     transfers = _of_app(draft, request) if request.app else _of_volume(draft, request)
     for transfer in [*transfers]:
-        source, target = transfer.source.volume, draft.store.table(Volume).unique("name", transfer.key)
+        source = transfer.source.volume
+        target = draft.store.table(Volume).unique("name", transfer.key)
         if is_busy(source):
             raise Refused(f"volume {full_name(source)} is busy; try again", Kind.NOT_POSSIBLE)
         check_unused(source, draft.store.table(Task).by("node", source.node_id))
@@ -68,7 +69,9 @@ def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
 
 
 def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
-    store, old, new = draft.store, request.old_name, request.new_name
+    store = draft.store
+    old = request.old_name
+    new = request.new_name
     tenants = {each.meta.tenant for each in caller_view(store).table(Volume) if each.app == old}
     if len(tenants) > 1:
         raise Refused(f"several tenants have an app {old}; choose one with --tenant")

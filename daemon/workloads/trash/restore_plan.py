@@ -144,7 +144,8 @@ class _Restoring:
 
     def plan(self, transfer: Transfer) -> Volume:
         """Returns the volume that has the data, or will."""
-        draft, source = self._draft, transfer.source
+        draft = self._draft
+        source = transfer.source
         target = draft.store.table(Volume).unique("name", transfer.key)
         if target is None:
             self._check_new(transfer)
@@ -218,7 +219,8 @@ class _Restoring:
         return VolumePlacement(scratch, self._nodes).runs_on(group, source.node_id)
 
     def _swap(self, transfer: Transfer, target: Volume | None) -> Volume:
-        draft, source = self._draft, transfer.source.volume
+        draft = self._draft
+        source = transfer.source.volume
         own = settings_of(source)
         inherited_id = own.backup_status.good.snapshot.id or own.backup_status.inherited_id
         settings = own if target is None else settings_of(target)
@@ -238,7 +240,8 @@ class _Restoring:
             set_labels(volume.meta, target.meta.labels)
         for name in ("trash", "settings", "kept_until_unix_ms", "anonymous", "source", "failure", "problems"):
             volume.ClearField(name)
-        volume.app, volume.meta.name = transfer.app, transfer.name
+        volume.app = transfer.app
+        volume.meta.name = transfer.name
         if owner is not None and (target is not None or _stays_anonymous(transfer)):
             volume.anonymous.CopyFrom(owner)
             clear_holder(volume)

@@ -32,7 +32,8 @@ def stage_secrets(
     """Returns new, unstored versions of those secrets that the app of `targets` lacks or must get back.
 
     Raises Refused if the app's other data may depend on a present value, and the operator has not chosen."""
-    tenant, app = targets[0].meta.tenant, targets[0].app
+    tenant = targets[0].meta.tenant
+    app = targets[0].app
     staged: dict[str, TaskFile] = {}
     for file in files if app else ():
         own_name = file.meta.name.removeprefix(f"{file.app}_")
@@ -42,7 +43,9 @@ def stage_secrets(
             continue
         fresh = reseal(file, name)
         if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
-            fresh.app, fresh.generated, fresh.outlives_app = app, True, file.outlives_app
+            fresh.app = app
+            fresh.generated = True
+            fresh.outlives_app = file.outlives_app
             fresh.meta.labels.update(file.meta.labels)
             staged[name] = fresh
     return [*staged.values()]

@@ -43,7 +43,8 @@ class RetentionController:
 
     async def _trim(self) -> None:
         await self._index.catch_up()
-        retention, entries = retention_of(self._voter.store), self._index.entries
+        retention = retention_of(self._voter.store)
+        entries = self._index.entries
         oldest_unix_ms = clock.unix_ms() - retention.age_ms_max if self._trusts_clock() else 0
         if not self._is_full() and all(entry.unix_ms >= oldest_unix_ms for entry in entries[:DELETE_BATCH_MAX]):
             return
@@ -54,7 +55,8 @@ class RetentionController:
             )
 
     def _trusts_clock(self) -> bool:
-        before_s, self._clock_offset_s = self._clock_offset_s, _clock_offset_s()
+        before_s = self._clock_offset_s
+        self._clock_offset_s = _clock_offset_s()
         if self._clock_offset_s - before_s >= CLOCK_JUMP_S_MIN:
             self._expires_from_s = clock.monotonic_s() + EXPIRY_PAUSE_S
         return clock.monotonic_s() >= self._expires_from_s

@@ -65,7 +65,8 @@ class Move:
 
 def why_unmovable(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> str:
     """Returns why the service's tasks must not be moved, for now or ever; empty if they may be."""
-    spec, tasks = service.spec, draft.tasks_of(service.meta.id)
+    spec = service.spec
+    tasks = draft.tasks_of(service.meta.id)
     if service.removing:
         return "it is being removed"
     if is_job(spec) or is_global(spec):
@@ -131,7 +132,8 @@ class Balance:
 
     def make(self, move: Move) -> None:
         """Counts the task on its target host from now on."""
-        hosts, tasks = self._scheduler.hosts, self._tasks[move.task.service_id]
+        hosts = self._scheduler.hosts
+        tasks = self._tasks[move.task.service_id]
         self._scheduler.move(move.task, hosts.index[move.source.meta.id], hosts.index[move.target.meta.id])
         there = deepcopy(move.task)
         there.node_id = move.target.meta.id
@@ -146,7 +148,9 @@ class Balance:
 
     def _uneven(self, task: objects.Task, sources: Sequence[int], fits: Flags) -> bool:
         """Returns whether any level could favour moving a task of the service. This cheap check is usually false."""
-        own, hosts, asked = self._scheduler.tasks_of(task.service_id), self._scheduler.hosts, spec_of(task).resources
+        own = self._scheduler.tasks_of(task.service_id)
+        hosts = self._scheduler.hosts
+        asked = spec_of(task).resources
         columns = [own.by_host]
         for keys, _ in spread_keys(spec_of(task)):
             if keys is not None:
@@ -172,7 +176,9 @@ class Balance:
         if spec_of(task).placement.affinities:
             liking = self._scheduler.preference_scores(task)
             allowed &= liking >= liking[source]
-        rows, level, gains = np.flatnonzero(allowed), 0, list[int]()
+        rows = np.flatnonzero(allowed)
+        level = 0
+        gains = list[int]()
         for difference in self._spread(task, source):
             if not len(rows):
                 return None
@@ -181,14 +187,17 @@ class Balance:
                 gains.append(-int(gain.max()))
                 rows = rows[gain == gain.max()]
             else:
-                rows, level = rows[gain == 1], level + 1
+                rows = rows[gain == 1]
+                level = level + 1
         if spec_of(task).placement.pack or not len(rows):
             return (level, tuple(gains), source, int(rows[0])) if gains else None
         asked = spec_of(task).resources
         reserves = bool(asked.cpu_reserved_millis or asked.memory_reserved_bytes)
         gain, worth = self._by_load(asked, source, rows) if reserves else self._by_count(source, rows)
         if not gains:
-            rows, gain, level = rows[worth], gain[worth], level if reserves else level + 1
+            rows = rows[worth]
+            gain = gain[worth]
+            level = level if reserves else level + 1
             if not len(rows):
                 return None
         gains.append(-int(gain.max()))
@@ -196,7 +205,8 @@ class Balance:
 
     def _spread(self, task: objects.Task, source: int) -> Iterator[Numbers]:
         """Yields, per level and by host, how many more tasks of the service the source has; 1 means no difference."""
-        own, hosts = self._scheduler.tasks_of(task.service_id), self._scheduler.hosts
+        own = self._scheduler.tasks_of(task.service_id)
+        hosts = self._scheduler.hosts
         for keys, _ in spread_keys(spec_of(task)):
             if keys is not None:
                 group = hosts.groups(keys)[0]
@@ -209,9 +219,13 @@ class Balance:
 
     def _by_load(self, asked: objects.Resources, source: int, rows: Numbers) -> tuple[Numbers, Flags]:
         """Returns, for each of these hosts, the gain in load balance from a move there and whether it is worth it."""
-        hosts, cpu, memory = self._scheduler.hosts, asked.cpu_reserved_millis, asked.memory_reserved_bytes
-        full, emptied = hosts.load_at(source, 0, 0), hosts.load_at(source, -cpu, -memory)
-        before, after = hosts.load(rows, 0, 0), hosts.load(rows, cpu, memory)
+        hosts = self._scheduler.hosts
+        cpu = asked.cpu_reserved_millis
+        memory = asked.memory_reserved_bytes
+        full = hosts.load_at(source, 0, 0)
+        emptied = hosts.load_at(source, -cpu, -memory)
+        before = hosts.load(rows, 0, 0)
+        after = hosts.load(rows, cpu, memory)
         gain = full**2 + before**2 - emptied**2 - after**2
         return gain, (full - after >= LOAD_STEP) & (gain > 0)
 
@@ -227,8 +241,10 @@ class Balance:
         return Move(task, hosts.nodes[source], hosts.nodes[target], self._message(task, level, source, target))
 
     def _message(self, task: objects.Task, level: int, source: int, target: int) -> str:
-        own, hosts = self._scheduler.tasks_of(task.service_id), self._scheduler.hosts
-        old, new = hosts.nodes[source].meta.name, hosts.nodes[target].meta.name
+        own = self._scheduler.tasks_of(task.service_id)
+        hosts = self._scheduler.hosts
+        old = hosts.nodes[source].meta.name
+        new = hosts.nodes[target].meta.name
         levels = [
             keys for keys, _ in spread_keys(spec_of(task)) if keys is not None or not spec_of(task).placement.pack
         ]
@@ -236,9 +252,11 @@ class Balance:
             keys = levels[level]
             if keys is None:
                 return f"{old} has {own.by_host[source]} tasks of the service, {new} has {own.by_host[target]}"
-            group, counts = hosts.groups(keys)[0], own.by_group(keys)
+            group = hosts.groups(keys)[0]
+            counts = own.by_group(keys)
             word = keys[-1].rpartition(".")[2]
-            more, less = counts[group[source]], counts[group[target]]
+            more = counts[group[source]]
+            less = counts[group[target]]
             return f"the {word} of {old} has {more} tasks of the service, that of {new} {less}"
         if level == len(levels):
             full, empty = (hosts.load_at(host, 0, 0) * 100 // LOAD_PARTS for host in (source, target))
@@ -250,7 +268,8 @@ def planned_moves(
     draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node], out_of_time: OutOfTime
 ) -> tuple[list[Move], bool]:
     """Returns the moves for the current cluster in order, and whether it found all within its limits."""
-    balance, is_move = Balance(draft, nodes), list[Move]()
+    balance = Balance(draft, nodes)
+    is_move = list[Move]()
     again = True
     while again:
         again = False
@@ -332,7 +351,8 @@ def plan_rebalancing(
 def _poll(
     draft: Draft, cluster: objects.Cluster, round_: Round, out_of_time: OutOfTime, end_round: Callable[[], None]
 ) -> tuple[int, Round]:
-    now, state = draft.now_unix_ms, cluster.rebalancing
+    now = draft.now_unix_ms
+    state = cluster.rebalancing
     pause_ms = 60_000 // (cluster.rebalance.moves_a_minute_max or MOVES_A_MINUTE_MAX)
     if state.moved_unix_ms + pause_ms > now:
         return state.moved_unix_ms + pause_ms, round_
@@ -360,7 +380,9 @@ def _poll(
         edited = draft.edit(cluster).rebalancing
         if not state.service_id:
             edited.after_return = False
-        edited.asked, edited.target, edited.service_id = False, "", ""
+        edited.asked = False
+        edited.target = ""
+        edited.service_id = ""
     return now, Round(moved=bool(moving))
 
 

@@ -162,7 +162,8 @@ def _reserved_hosts(
     if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(e.node_id for e in volumes):
         return ()
     service = draft.get(objects.Service, task.service_id)
-    stem, table = volumes[0].meta.name.rpartition(".")[0], draft.store.table(objects.Volume)
+    stem = volumes[0].meta.name.rpartition(".")[0]
+    table = draft.store.table(objects.Volume)
     running = {each.slot for each in draft.tasks_of(task.service_id) if alive(each) and assigned(each)}
     homes: dict[str, set[int]] = {}
     for slot in range(1, service.spec.replicas + 1) if service is not None else ():
@@ -217,14 +218,16 @@ def assign(
         if network is not None:
             edited.networks.append(network.meta.id)
     edited.status.state = objects.TASK_STATE_ASSIGNED
-    edited.status.message, edited.status.hindrances[:] = "", ()
+    edited.status.message = ""
+    edited.status.hindrances[:] = ()
 
 
 def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns a reason to wait if a returned host has yet to report whether the slot's lost task still runs,
     or if many hosts are returning. The first of them would otherwise get the tasks of all others."""
     for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
-        other, node = draft.get(objects.Task, stored.meta.id), nodes.get(stored.node_id)
+        other = draft.get(objects.Task, stored.meta.id)
+        node = nodes.get(stored.node_id)
         if other is None or node is None or not resumable(other):
             continue
         if node.state != objects.NODE_STATE_DOWN:
@@ -240,7 +243,8 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
     """Returns a reason to wait for an earlier task: a slot's volumes serve one task at a time, and a stateful slot
     has one task at a time. If the earlier task's host is down, the scheduler gives the better message for a volume;
     a stateful slot waits for that host, since its task may still be running."""
-    volumes, stateful = set(named_volumes(spec_of(task))), spec_of(task).HasField("stateful")
+    volumes = set(named_volumes(spec_of(task)))
+    stateful = spec_of(task).HasField("stateful")
     if not volumes and not stateful:
         return ""
     for other in draft.tasks_of(task.service_id, (task.slot,)):

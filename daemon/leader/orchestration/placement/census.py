@@ -39,7 +39,8 @@ class Ledger:
         for task, sign in ((before, -1), (after, 1)):
             if task is None or not (node_id := task.node_id):
                 continue
-            one, was = _taken_by(task), self._taken.pop(node_id, (0, 0, 0, 0))
+            one = _taken_by(task)
+            was = self._taken.pop(node_id, (0, 0, 0, 0))
             now = (was[0] + sign * one[0], was[1] + sign * one[1], was[2] + sign * one[2], was[3] + sign * one[3])
             if any(now):
                 self._taken[node_id] = now
@@ -95,7 +96,8 @@ class TenantUse:
     def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
         """Returns the use by tenant, without that of these services (id -> tenant)."""
         for service_id, tenant in self._behind.items():
-            was, now = self._services.pop(service_id, NOTHING), used_by_tasks(table.by("service", service_id))
+            was = self._services.pop(service_id, NOTHING)
+            now = used_by_tasks(table.by("service", service_id))
             self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.minus(was))
             if now != NOTHING:
                 self._services[service_id] = now
@@ -147,8 +149,10 @@ class Census:
             if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
                 hosts.take(row, *(-amount for amount in _taken_by(stored)))
         self._counted.update(differing)
-        draft, tasks = self._draft, (task for task in differing.values() if task is not None)
-        permissions, isolated = permissions_of(draft.store), draft.strictness.isolated
+        draft = self._draft
+        tasks = (task for task in differing.values() if task is not None)
+        permissions = permissions_of(draft.store)
+        isolated = draft.strictness.isolated
         return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
 
     def quotas(self, pending: Iterable[Task]) -> Quotas:
@@ -175,7 +179,8 @@ class Census:
         """Yields the stored tasks that matter to this one, each once per pass."""
         if not self._is_new((task.service_id, task.generation, bool(spec_of(task).resources.devices))):
             return
-        table, ids = self._table, [task.service_id]
+        table = self._table
+        ids = [task.service_id]
         names = (name_in_app(task, affinity.service) for affinity in spec_of(task).placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
         ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
@@ -193,7 +198,8 @@ class Census:
                 yield each, []
 
     def _ordinary(self, service_id: str) -> Iterator[Related]:
-        rows, told = self.scheduler.hosts.index, self._counted
+        rows = self.scheduler.hosts.index
+        told = self._counted
         for places in self._table.derived(OrdinaryTaskIndex).places.get(service_id, {}).values():
             ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in told and node_id in rows]
             if ids and (first := self._table.get(ids[0])) is not None:

@@ -74,7 +74,8 @@ def _entry(
 ) -> why_pb2.WhyTask:
     entry = why_pb2.WhyTask(state=task.status.state)
     if assigned(task):
-        node, service = nodes.get(task.node_id), draft.get(objects.Service, task.service_id)
+        node = nodes.get(task.node_id)
+        service = draft.get(objects.Service, task.service_id)
         entry.node = node.meta.name if node is not None else ""
         waits = drain_waits(service, draft.tasks_of(task.service_id), nodes) if service is not None else ()
         entry.reason = next((why for held, why in waits if held.meta.id == task.meta.id), task.status.message)

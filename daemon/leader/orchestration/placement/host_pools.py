@@ -22,7 +22,9 @@ def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str
     for node_id in sorted(ids & nodes.keys()):
         if draft.full:
             return
-        node, closed_to, reserved_for = nodes[node_id], [], []
+        node = nodes[node_id]
+        closed_to = []
+        reserved_for = []
         for tenant, needed in pools:
             if needed is None or constraints.first_refusal(needed, node) is not None:
                 closed_to.append(tenant.meta.name)

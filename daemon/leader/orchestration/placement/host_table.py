@@ -23,7 +23,8 @@ class HostTable:
         self._values: dict[Hashable, dict[str, Any]] = {}
         self._made: dict[Hashable, Any] = {}
         if before is not None:
-            self._values, before._values = before._values, {}
+            self._values = before._values
+            before._values = {}
             changed = [node_id for node_id, node in before.by_id.items() if nodes.get(node_id) is not node]
             for values in self._values.values():
                 for node_id in changed:

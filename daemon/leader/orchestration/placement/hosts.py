@@ -38,7 +38,8 @@ class Hosts:
 
     def __init__(self, table: HostTable) -> None:
         self._table = table
-        self.nodes, self.index = table.nodes, table.index
+        self.nodes = table.nodes
+        self.index = table.index
         self.count = len(self.nodes)
         self.cpu_millis = self.amounts("CPU", lambda node: node.description.cpu_millis)
         self.memory_bytes = self.amounts("memory", lambda node: node.description.memory_bytes)
@@ -212,7 +213,8 @@ class ServiceTasks:
         """Does `add` for each (slot, host), much faster."""
         if not places:
             return
-        hosts, of_new_slots = [host for _, host in places], []
+        hosts = [host for _, host in places]
+        of_new_slots = []
         for slot, host in places:
             rows = self._hosts_of_slot.setdefault(slot, [])
             if host not in rows:

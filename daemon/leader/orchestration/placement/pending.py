@@ -51,7 +51,8 @@ class Queue:
     """Queues the tasks that are pending in the draft at construction. `samples`: one of them for each service."""
 
     def __init__(self, draft: Draft, precedences: Precedences, is_known: Callable[[str], object]) -> None:
-        self._draft, self._precedences = draft, precedences
+        self._draft = draft
+        self._precedences = precedences
         self._stored = unfiltered(draft.store).table(Task).derived(PendingIndex).by_service
         self._changed = draft.changed(Task)
         self._new: dict[str, list[PendingTask]] = {}

@@ -115,7 +115,8 @@ class Preemption:
         precedence = self._precedences.of(candidate.task)
         if precedence.never_preempts or precedence.priority <= self._precedences.lowest:
             return None
-        hosts, asked = self._scheduler.hosts, spec_of(candidate.task).resources
+        hosts = self._scheduler.hosts
+        asked = spec_of(candidate.task).resources
         fits = self._scheduler.fits_but_for_room(candidate)
         fits &= (hosts.cpu_millis >= asked.cpu_reserved_millis) & (hosts.memory_bytes >= asked.memory_reserved_bytes)
         if not fits.any():
@@ -147,7 +148,8 @@ class Preemption:
     def _rows(self, task: objects.Task, fits: Flags, level: int) -> Numbers:
         """Returns the hosts where the task fits once all tasks up to that priority are gone, ignoring ports and
         devices. If there are too many, returns those with the smallest shortfall."""
-        hosts, asked = self._scheduler.hosts, spec_of(task).resources
+        hosts = self._scheduler.hosts
+        asked = spec_of(task).resources
         cpu, memory, addresses = self._occupant_table().freed(level)
         cpu_short = asked.cpu_reserved_millis - hosts.cpu_free_millis
         memory_short = asked.memory_reserved_bytes - hosts.memory_free_bytes
@@ -167,7 +169,8 @@ class Preemption:
 
     def _pick(self, task: objects.Task, row: int, level: int) -> list[Occupant] | None:
         """Returns the tasks to stop on that host so that the task fits, or None if that cannot make it fit."""
-        hosts, asked = self._scheduler.hosts, spec_of(task).resources
+        hosts = self._scheduler.hosts
+        asked = spec_of(task).resources
         short = Amount(
             asked.cpu_reserved_millis - hosts.cpu_free_millis.item(row) if asked.cpu_reserved_millis else 0,
             asked.memory_reserved_bytes - hosts.memory_free_bytes.item(row) if asked.memory_reserved_bytes else 0,
@@ -376,7 +379,8 @@ class _OccupantTable:
         return total(self._cpu[chosen]), total(self._memory[chosen]), total(np.ones_like(rows))
 
     def _occupant_of(self, task: objects.Task) -> Occupant:
-        precedence, spec = self._precedences.of(task), spec_of(task)
+        precedence = self._precedences.of(task)
+        spec = spec_of(task)
         tied = named_volumes(spec) or spec.HasField("stateful") or is_global(spec) or is_companion(spec)
         costly = precedence.group or tied
         return Occupant(

@@ -56,7 +56,9 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
     turns = PlacementPass(draft, nodes)
     if turns.first is None:
         return False
-    starts, weight, service_ids = _StartLimiter(draft, turns), 0, set()
+    starts = _StartLimiter(draft, turns)
+    weight = 0
+    service_ids = set()
     for unit in turns.in_turn():
         if weight >= PASS_WEIGHT_MAX:
             return True
@@ -135,7 +137,8 @@ class Attempt:
             if task is None or (reason, [*self.hindrances]) == (task.status.message, [*task.status.hindrances]):
                 continue
             status = draft.edit(task).status
-            status.message, status.hindrances[:] = reason, self.hindrances
+            status.message = reason
+            status.hindrances[:] = self.hindrances
             changes = True
         return changes
 
@@ -183,7 +186,8 @@ class PlacementPass:
     def _in_the_way(self) -> Iterator[objects.Task]:
         """Yields the tasks that are ending anyway, and those of lower priority than the first unit."""
         assert self.first is not None
-        table, highest = self._draft.store.table(objects.Service), self.first.precedence.priority
+        table = self._draft.store.table(objects.Service)
+        highest = self.first.precedence.priority
         lower: dict[str, None] = {}
         for key in table.group_keys(_priority):
             services = table.grouped(_priority, key)
@@ -195,17 +199,20 @@ class PlacementPass:
 
     def attempt(self, unit: Unit) -> Attempt:
         """Tries to place the unit and reserves its resources; reserves nothing unless the whole unit fits."""
-        before, first = self.mark(), unit.tasks[0]
+        before = self.mark()
+        first = unit.tasks[0]
         key = (first.service_id, first.generation, first.image_digest, first.zone)
         plain = not unit.precedence.group and begins_afresh(self._draft, first)
         if plain and (known := self._refused.get(key)) is not None and known[0] == before:
             return Attempt(reasons={first.meta.id: known[1]}, hindrances=known[2])
         may_preempt = self._preemption.victim_count < VICTIMS_PER_PASS_MAX
         found = Attempt()
-        failed, reason = unit.tasks[0], _too_large(unit)
+        failed = unit.tasks[0]
+        reason = _too_large(unit)
         if not reason:
             for task in unit.tasks:
-                failed, reason = task, self._step(task, found, len(unit.tasks) == 1, may_preempt)
+                failed = task
+                reason = self._step(task, found, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
         if reason and plain and ignores_slots(spec_of(first)):
@@ -218,7 +225,8 @@ class PlacementPass:
                 self._draft.wake_at(self._draft.now_unix_ms)
             return Attempt(reasons=_reasons(unit, failed, reason), hindrances=found.hindrances)
         for room in found.rooms:
-            failed, reason = room.task, _waits(room)
+            failed = room.task
+            reason = _waits(room)
             found.reasons.update(_reasons(unit, failed, reason))
         for room in found.rooms:
             found.reasons[room.task.meta.id] = _waits(room)
@@ -226,7 +234,8 @@ class PlacementPass:
 
     def skip_refused(self, task: objects.Task) -> None:
         """If the task's version was just refused, skips its remaining tasks that already show that reason."""
-        service_id, version = task.service_id, (task.generation, task.image_digest, task.zone)
+        service_id = task.service_id
+        version = (task.generation, task.image_digest, task.zone)
         known = self._refused.get((service_id, *version))
         if known is None or known[0] != self.mark() or self._passed_over.get(service_id) == (version, known[1:]):
             return
@@ -357,12 +366,15 @@ def _ending(task: objects.Task) -> bool:
 
 
 def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences: Precedences) -> None:
-    priority, own = precedences.priority(task), precedences.priority(victim)
+    priority = precedences.priority(task)
+    own = precedences.priority(victim)
     name = name_for(victim.meta.tenant, task)
     stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {own}")
     edited = draft.edit(victim)
-    edited.preempted.task_id, edited.preempted.task = task.meta.id, name
-    edited.preempted.priority, edited.preempted.own_priority = priority, own
+    edited.preempted.task_id = task.meta.id
+    edited.preempted.task = name
+    edited.preempted.priority = priority
+    edited.preempted.own_priority = own
 
 
 def _too_large(unit: Unit) -> str:

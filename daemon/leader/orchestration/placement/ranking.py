@@ -29,13 +29,20 @@ COARSE_PARTS = LOAD_PARTS // 10
 
 # Bit widths of the fields of `_policy`. Counts are relative to the smallest and leave HEADROOM for placements until the
 # next rebuild; larger differences are clipped.
-FAILURE_BITS, PREFERENCE_BITS, GROUP_BITS, HOST_BITS, ZONE_BITS = 2, 11, 12, 11, 13
+FAILURE_BITS = 2
+PREFERENCE_BITS = 11
+GROUP_BITS = 12
+HOST_BITS = 11
+ZONE_BITS = 13
 PREFERENCE_ZERO = 1 << (PREFERENCE_BITS - 1)
 HEADROOM = 512
 UNFIT = 1 << 62
 UNFIT_MIN = 1 << 61  # the score of an unfit host stays above this through all incremental updates
 # Largest values of the fields of `_room`.
-FULLNESS_MAX, LOAD_MAX, COARSE_MAX, TASKS_MAX = (1 << 22) - 1, (1 << 22) - 1, 31, (1 << 12) - 1
+FULLNESS_MAX = (1 << 22) - 1
+LOAD_MAX = (1 << 22) - 1
+COARSE_MAX = 31
+TASKS_MAX = (1 << 12) - 1
 
 REFRESHED_MAX = 32  # changed hosts; beyond this, a full rebuild is faster
 
@@ -84,7 +91,9 @@ class HostRanking:
         return int(rows[self._room[rows].argmin()])
 
     def _build(self) -> None:
-        hosts, own, rules = self._hosts, self._own, self._rules
+        hosts = self._hosts
+        own = self._own
+        rules = self._rules
         self._seen, self._own_seen, self._built_at = len(self._log), len(own.log), rules.version()
         self._own_at_build = self._own_seen
         fits = self._allowed.copy()

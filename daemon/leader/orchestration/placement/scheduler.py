@@ -101,7 +101,8 @@ class Scheduler:
         """Counts `tasks` on their hosts. `isolated`: the names of isolated tenants. `related` yields the tasks that
         matter to a task, among those that are not in `tasks` but already counted in `nodes` (census.py)."""
         self._related = related
-        self._permissions, self._isolated = permissions, isolated
+        self._permissions = permissions
+        self._isolated = isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
         self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
         self._fixed: dict[tuple[str, int, str, Barred, str], FixedFilters] = {}
@@ -148,9 +149,11 @@ class Scheduler:
         if len(self._log) == placed_count:
             return
         while len(self._log) > placed_count:
-            host, task = self._log.pop(), self._placed.pop()
+            host = self._log.pop()
+            task = self._placed.pop()
             resources = spec_of(task).resources
-            cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
+            cpu = resources.cpu_reserved_millis
+            memory = resources.memory_reserved_bytes
             self.hosts.remove(host, cpu, memory, self.ports_of(task))
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
@@ -177,7 +180,8 @@ class Scheduler:
 
     def move(self, task: objects.Task, source: int, target: int) -> None:
         """Counts a task that is on one row as being on another one."""
-        resources, ports = spec_of(task).resources, self.ports_of(task)
+        resources = spec_of(task).resources
+        ports = self.ports_of(task)
         amounts = (resources.cpu_reserved_millis, resources.memory_reserved_bytes, ports)
         self.hosts.remove(source, *amounts)
         self.hosts.add(target, *amounts)
@@ -285,7 +289,8 @@ class Scheduler:
     def _dynamic_filters(self, task: objects.Task, rules: AffinityRules) -> list[Filter]:
         """Returns the filters that change as other tasks are placed."""
         resources = spec_of(task).resources
-        cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
+        cpu = resources.cpu_reserved_millis
+        memory = resources.memory_reserved_bytes
         devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
         return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
 

@@ -43,7 +43,8 @@ class VolumePlacement:
 
     def plan(self, ids: Iterable[str]) -> set[str]:
         """Plans these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
-        draft, seen = self._draft, set[str]()
+        draft = self._draft
+        seen = set[str]()
         for stored in self._needing_work(ids):
             if draft.full:
                 break
@@ -139,7 +140,8 @@ class VolumePlacement:
     def _change_host(self, volume: Volume, seen: set[str]) -> None:
         if not volume.node_id or volume.meta.id in seen:
             return
-        home, state = self._nodes.get(volume.node_id), volume.claim.state
+        home = self._nodes.get(volume.node_id)
+        state = volume.claim.state
         down = home is None or home.state == objects.NODE_STATE_DOWN
         drains = home is not None and home.availability == objects.AVAILABILITY_DRAINING
         troubled = volume.problem or volume.claim.revoked or state == Claim.STATE_EXPIRED
@@ -193,9 +195,11 @@ class VolumePlacement:
                 self._draft.edit(each).claim.revoked = revoked
 
     def _move(self, group: Group, down: bool) -> None:
-        draft, volumes = self._draft, group.volumes
+        draft = self._draft
+        volumes = group.volumes
         move = next(each.move for each in volumes if each.HasField("move"))
-        target, states = self._nodes.get(move.node_id), {each.claim.state for each in volumes}
+        target = self._nodes.get(move.node_id)
+        states = {each.claim.state for each in volumes}
         copies = [claims.copy_on(each, move.node_id) or VolumeCopy() for each in volumes]
         problems = [each.move.problem or each.problem for each in volumes]
         if target is None or target.state == objects.NODE_STATE_DOWN:
@@ -226,7 +230,9 @@ class VolumePlacement:
 
     def _recover(self, group: Group) -> None:
         """Fails over or grants the claims again after a lease has expired or the host was removed."""
-        draft, home, volumes = self._draft, group.home, group.volumes
+        draft = self._draft
+        home = group.home
+        volumes = group.volumes
         up = home is not None and home.state == objects.NODE_STATE_READY
         ended = not any(map(claims.is_leased, volumes))
         revoked = any(each.claim.revoked for each in volumes)
@@ -261,7 +267,9 @@ class VolumePlacement:
 
     def _keep_copies(self, volume: Volume) -> None:
         """Adds and discards copies of a healthy volume. One is discarded only when enough better ones are complete."""
-        draft, wanted, home = self._draft, volume.storage.copies, self._nodes.get(volume.node_id)
+        draft = self._draft
+        wanted = volume.storage.copies
+        home = self._nodes.get(volume.node_id)
         if in_trash(volume) and wanted:  # it keeps those that it has until its host has confirmed its data
             return
         if not (wanted or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
@@ -297,7 +305,8 @@ class VolumePlacement:
 
     def _host_for_copy(self, volume: Volume) -> Node | None:
         """Returns a host for a new copy, ideally fitting its tasks, beside their other copies, in another zone."""
-        draft, taken = self._draft, {volume.node_id, *(each.node_id for each in volume.copies)}
+        draft = self._draft
+        taken = {volume.node_id, *(each.node_id for each in volume.copies)}
         free = [node for node in self._nodes.values() if node.meta.id not in taken and not availability_refusals(node)]
         free = [node for node in free if draft.pools.refusal(node, [volume]) is None]
         if not free:

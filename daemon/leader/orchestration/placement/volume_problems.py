@@ -27,7 +27,9 @@ from spec.volumes.anonymous import LAYER_TARGET
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
 from spec.volumes.trash import Entry, in_trash, is_in_default_pool, is_left_behind, is_listed, undo_command, whole_entry
 
-NOTE, WARNING, ERROR = VolumeProblem.LEVEL_NOTE, VolumeProblem.LEVEL_WARNING, VolumeProblem.LEVEL_ERROR
+NOTE = VolumeProblem.LEVEL_NOTE
+WARNING = VolumeProblem.LEVEL_WARNING
+ERROR = VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
 SETBACK_MS = 86_400_000  # for how long a disk that has gone back in time is a problem of its volumes
 FENCED_MS = 3_600_000  # for how long a kill by the fence is a problem of the volume
@@ -51,7 +53,8 @@ class VolumeContext:
 
     def suspects(self) -> list[Volume]:
         """Returns the volumes that have a stored problem, or for which a check may find one."""
-        store, table = self.draft.store, self.draft.store.table(Volume)
+        store = self.draft.store
+        table = self.draft.store.table(Volume)
         found = [
             *table.where(_is_suspect),
             *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer, *self.left_behind))),
@@ -83,7 +86,8 @@ class VolumeContext:
     @cached_property
     def newer(self) -> dict[str, Entry]:
         """Returns, by volume id, a copy in the trash that was ahead of that volume's present data."""
-        table, found = self.draft.store.table(Volume), {}
+        table = self.draft.store.table(Volume)
+        found = {}
         for copy in sorted(table.where(_is_ahead), key=lambda each: (each.trash.since_unix_ms, each.meta.id)):
             volume = table.unique("name", (copy.meta.tenant, copy.app, copy.settings.name))
             if volume is not None and not copy.trash.foreign:
@@ -188,7 +192,8 @@ def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    whole, wanted = claims.complete_copies(volume), volume.storage.copies
+    whole = claims.complete_copies(volume)
+    wanted = volume.storage.copies
     if not wanted or not volume.created:
         return
     if len(whole) < wanted:
@@ -243,7 +248,8 @@ def _unused(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    setback, home = around.nodes.get(volume.node_id, Node()).disk_setback, around.name_of(volume.node_id)
+    setback = around.nodes.get(volume.node_id, Node()).disk_setback
+    home = around.name_of(volume.node_id)
     is_on_disk = is_in_default_pool(volume) and not volume.storage.copies
     is_recent = around.draft.now_unix_ms < setback.noticed_unix_ms + SETBACK_MS
     if (entry := around.newer.get(volume.meta.id)) is not None:

@@ -107,7 +107,8 @@ def stop_users(draft: Draft, volume: Volume, why: str) -> None:
 
 def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
     """Returns the sentences that `volume why` prints about the search."""
-    name, finds = full_name(volume), volume.search.finds
+    name = full_name(volume)
+    finds = volume.search.finds
     lines = []
     if silent := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):
         lines.append(

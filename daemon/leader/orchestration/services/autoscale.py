@@ -72,7 +72,8 @@ def needed(values: Sequence[float | None], target: float) -> int | None:
     known = [value for value in values if value is not None]
     if not known or target <= 0:
         return None
-    present, total = len(values), sum(known)
+    present = len(values)
+    total = sum(known)
     if total > present * target * (1 + TOLERANCE):
         return math.ceil(total / target - _ROUNDING)
     total += (present - len(known)) * target
@@ -99,8 +100,10 @@ def ask(loads: Sequence[Load], present: int) -> Recommendation:
 
 def decide(service: objects.Service, asked: Recommendation, history: History, now_ms: int) -> Decision:
     """Returns how many replicas the service should have now. `asked` is the newest entry of `history`."""
-    scale, present = service.spec.autoscale, service.spec.replicas
-    low, high = max(scale.replicas_min, 1), max(scale.replicas_max, 1)
+    scale = service.spec.autoscale
+    present = service.spec.replicas
+    low = max(scale.replicas_min, 1)
+    high = max(scale.replicas_max, 1)
     if not low <= present <= high:
         wanted = min(max(present, low), high)
         return Decision(wanted, Autoscaling.STATE_SCALED, f"its file allows {low} to {high}")
@@ -153,12 +156,16 @@ def apply_decision(
             return None
     after = deepcopy(service)
     note = after.autoscaling
-    note.state, note.message, note.looked_unix_ms = decision.state, decision.message, now_ms
+    note.state = decision.state
+    note.message = decision.message
+    note.looked_unix_ms = now_ms
     del note.loads[:]
     note.loads.extend(format_loads(loads))
     if decision.replicas != service.spec.replicas:
-        note.replicas_before, note.replicas_after = service.spec.replicas, decision.replicas
-        note.changed_unix_ms, note.changed_message = now_ms, decision.message
+        note.replicas_before = service.spec.replicas
+        note.replicas_after = decision.replicas
+        note.changed_unix_ms = now_ms
+        note.changed_message = decision.message
         after.spec.replicas = decision.replicas
     return after
 

@@ -78,7 +78,8 @@ def _mixed(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
 
 def measures_of(spec: objects.ServiceSpec) -> list[Measure]:
     """Returns all metrics that the service is scaled by."""
-    scale, resources = spec.autoscale, spec.resources
+    scale = spec.autoscale
+    resources = spec.resources
     found = []
     cpu_millis = resources.cpu_reserved_millis or resources.cpu_limit_millis
     if scale.cpu_percent and cpu_millis:

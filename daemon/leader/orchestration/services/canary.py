@@ -51,7 +51,8 @@ def evaluate_canary(
     if not values or len(values) < len(fresh):
         return _unknown(known, check.metric, f"{name} is known of {len(values)} of {len(fresh)} new tasks")
     if not check.HasField("of"):
-        average, most = sum(values) / len(values), check.max_millionths / MILLION
+        average = sum(values) / len(values)
+        most = check.max_millionths / MILLION
         message = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
         return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, message)
     wholes = [value for load in known if (value := value_in(load, check.of)) is not None]

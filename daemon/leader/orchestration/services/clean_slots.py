@@ -97,10 +97,12 @@ def partition_replicas(
         or (found := _partition(draft, service, _serving)) is None
     ):
         return None
-    hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
+    hosts = draft.store.table(objects.Node)
+    now_unix_ms = draft.now_unix_ms
     to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
     in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
-    dirty, doubtful = [], []
+    dirty = []
+    doubtful = []
     for slot, each in found.clean.items():
         if each.settled_at_unix_ms > now_unix_ms or each.node_id in to_leave or each.node_id not in nodes:
             dirty.append(slot)
@@ -115,7 +117,8 @@ def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Compl
     if [(run.number, run.generation) for run in going(service)] != [(service.run_count, service.generation)]:
         return None
     if (found := _partition(draft, service, _completed)) is not None:
-        latest, kept = service.run_count, {run.number for run in service.runs}
+        latest = service.run_count
+        kept = {run.number for run in service.runs}
         found.mark_dirty([slot for slot, each in found.clean.items() if each.run != latest or not each.runs <= kept])
     return found
 

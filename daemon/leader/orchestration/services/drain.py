@@ -68,7 +68,8 @@ def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
 def _stop_tied_task(
     draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node], due_ids: Container[str]
 ) -> None:
-    service, node = draft.get(objects.Service, task.service_id), nodes[task.node_id]
+    service = draft.get(objects.Service, task.service_id)
+    node = nodes[task.node_id]
     if service is None or service.removing or draft.full or waits_in_drain(draft, task, due_ids):
         return
     if may_disrupt(draft, task, nodes):

@@ -32,14 +32,18 @@ def begin_run(service: objects.Service, now_unix_ms: int, moment_unix_ms: int = 
 
 def end_run(run: objects.JobRun, outcome: objects.JobRun.Outcome.ValueType, why: str, now_unix_ms: int) -> None:
     """Records the run's outcome."""
-    run.finished_unix_ms, run.outcome, run.message = now_unix_ms, outcome, why
+    run.finished_unix_ms = now_unix_ms
+    run.outcome = outcome
+    run.message = why
 
 
 def reopen_run(service: objects.Service, number: int) -> None:
     """Marks the run as active again, even if the loss of a host had ended it."""
     for run in service.runs:
         if run.number == number:
-            run.finished_unix_ms, run.outcome, run.message = 0, objects.JobRun.OUTCOME_NONE, ""
+            run.finished_unix_ms = 0
+            run.outcome = objects.JobRun.OUTCOME_NONE
+            run.message = ""
 
 
 def prune_runs(service: objects.Service) -> None:

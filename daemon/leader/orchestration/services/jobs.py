@@ -193,7 +193,8 @@ def _plan_slot(
     nodes: Mapping[str, objects.Node],
 ) -> int:
     """Starts the slot's next task if due; returns the change in live tasks. `retry` is set if the last one failed."""
-    tasks, newest = run.of_slot(slot), run.newest(slot)
+    tasks = run.of_slot(slot)
+    newest = run.newest(slot)
     if newest is not None and not ended(newest):
         node = nodes.get(newest.node_id)
         if node is not None and node.availability == objects.AVAILABILITY_DRAINING and not is_migrating(draft, newest):

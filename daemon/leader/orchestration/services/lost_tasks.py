@@ -96,7 +96,8 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, r
         draft.edit(task).ClearField("absence")
     elif (may_resume, relieved) != (task.absence.resumable, task.absence.relieved):
         absence = draft.edit(task).absence
-        absence.resumable, absence.relieved = may_resume, relieved
+        absence.resumable = may_resume
+        absence.relieved = relieved
 
 
 def _is_relieved(draft: Draft, service: objects.Service, was_primary: bool) -> bool:

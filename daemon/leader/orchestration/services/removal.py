@@ -232,7 +232,8 @@ def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]
     """Returns the names of the volumes that these apps' services and tasks use, and the ids of all used as external."""
     used: set[Name] = set()
     external: set[str] = set()
-    table, tasks = draft.store.table(objects.Service), draft.store.table(objects.Task)
+    table = draft.store.table(objects.Service)
+    tasks = draft.store.table(objects.Task)
     stored = [*table.where(uses_external), *(each for app in apps for each in table.by("app", app))]
     present = [*tasks.where(_has_external_volumes), *(each for app in apps for each in tasks.by("app", app))]
     services = [service for each in stored if (service := draft.get(objects.Service, each.meta.id)) is not None]

@@ -195,7 +195,8 @@ def plan_service(
     _mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
-    remembered, away = filled, {slot for slot in kept_slots(slots.tasks) if slot in filled}
+    remembered = filled
+    away = {slot for slot in kept_slots(slots.tasks) if slot in filled}
     if away:
         filled = set(filled) - away
         slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
@@ -309,7 +310,8 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
                 )
             ]
         return
-    newest, older = wanted_here[-1], wanted_here[:-1]
+    newest = wanted_here[-1]
+    older = wanted_here[:-1]
     older = _older_that_live(draft, slots, slot, older)
     if abandon_failed_move(draft, newest, older):
         slots.wanted[slot] = older
@@ -511,10 +513,12 @@ def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
     """Marks dirty as many clean slots as one pass can update, plus those that it would report or skip."""
-    service, clean = slots.service, slots.rest.clean
+    service = slots.service
+    clean = slots.rest.clean
     if slots.clean_fresh == len(clean):
         return
-    generation, dirty = service.generation, []
+    generation = service.generation
+    dirty = []
     left = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
     for slot in sorted(slot for slot, each in clean.items() if each.generation != generation):
         if slot in closed or left:
@@ -650,7 +654,8 @@ def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, obj
 
 def _may_hold_address(slots: Slots, old: objects.Task, newest: objects.Task) -> bool:
     """Returns whether the new version has failed in the network namespace in which the old task may listen."""
-    container, last = spec_of(old).container, slots.last_started.get(old.slot, old)
+    container = spec_of(old).container
+    last = slots.last_started.get(old.slot, old)
     if not newest.attempt or last.generation == old.generation or not ended(last) or _must_start_first(slots):
         return False
     if container.network_of:

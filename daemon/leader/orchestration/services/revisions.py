@@ -183,7 +183,8 @@ def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> 
     if present.HasField("http"):
         earlier.http.CopyFrom(present.http)
         if was.port and present.http.port:
-            earlier.http.port, earlier.http.http2 = was.port, was.http2
+            earlier.http.port = was.port
+            earlier.http.http2 = was.http2
             earlier.http.ClearField("backend_tls")
             if was.HasField("backend_tls"):
                 earlier.http.backend_tls.CopyFrom(was.backend_tls)

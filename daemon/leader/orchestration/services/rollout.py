@@ -170,7 +170,8 @@ def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimit
 
 
 def _limit(service: objects.Service, slot_count: int) -> int:
-    steps, step = service.spec.rollout.steps, service.rollout.step
+    steps = service.spec.rollout.steps
+    step = service.rollout.step
     if not rollout_unfinished(service) or service.rollout.back_to or step >= len(steps):
         return slot_count
     tasks = steps[step].tasks or -(-steps[step].share_millionths * slot_count // MILLION)
@@ -198,7 +199,8 @@ def handle_failures(
         return False
     message = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
-        edited.rollout.reverting, edited.rollout.message = True, message
+        edited.rollout.reverting = True
+        edited.rollout.message = message
         return True
     edited.rollout.state = Rollout.STATE_FAILED
     edited.rollout.message = message
@@ -217,7 +219,8 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
     """Advances the rollout's state. Returns whether more tasks may be replaced now."""
     if not rollout_unfinished(service):
         return not limits.stopped
-    rollout, now = service.rollout, draft.now_unix_ms
+    rollout = service.rollout
+    now = draft.now_unix_ms
     settled_unix_ms = 0 if counts.unsettled else rollout.settled_unix_ms or now
     if settled_unix_ms != rollout.settled_unix_ms:
         rollout = draft.edit(service).rollout
@@ -228,7 +231,8 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
         return limits.config.delay_ms == 0
     if counts.all_ready and service.HasField("traffic") and not service.traffic.switched:
         traffic = draft.edit(service).traffic
-        traffic.switched, traffic.switched_unix_ms = True, now
+        traffic.switched = True
+        traffic.switched_unix_ms = now
         return False
     if counts.outdated:
         if not _next_step(draft, service, counts):
@@ -251,7 +255,8 @@ def end_split(draft: Draft, service: objects.Service, older: int) -> None:
 
 def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) -> bool:
     """Advances through the canary steps that are complete. Returns whether more tasks may be replaced."""
-    rollout, steps = service.rollout, service.spec.rollout.steps
+    rollout = service.rollout
+    steps = service.spec.rollout.steps
     while counts.fresh >= _limit(service, counts.slots):
         step = steps[rollout.step]
         if not step.wait_ms:
@@ -286,6 +291,7 @@ def _after(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
 
 def _done(draft: Draft, service: objects.Service) -> None:
     rollout = draft.edit(service).rollout
-    rollout.state, rollout.ended_unix_ms = Rollout.STATE_DONE, draft.now_unix_ms
+    rollout.state = Rollout.STATE_DONE
+    rollout.ended_unix_ms = draft.now_unix_ms
     if rollout.failed_slots:
         rollout.message = f"{len(rollout.failed_slots)} of its tasks failed on the way"

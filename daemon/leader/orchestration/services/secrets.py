@@ -37,7 +37,8 @@ def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
 def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
     """Deletes those of these versions that no task mounts, no service uses and no rollback needs: any that belong
     to an app, but an operator's only once superseded. Returns those that only tasks or volumes still keep."""
-    store, staying = draft.store, set[str]()
+    store = draft.store
+    staying = set[str]()
     changed = cache(lambda: {one for each in draft.changed(objects.Service).values() if each for one in files_of(each)})
 
     def remove(identifier: str) -> None:

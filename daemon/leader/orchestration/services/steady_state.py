@@ -63,7 +63,8 @@ def pending_work_of(
     waits_to_run = is_job(service.spec) and not service.spec.HasField("schedule") and due(service)
     if _is_busy(service) or going(service) or waits_to_run:
         return PendingWork(None, wake_at_unix_ms)
-    tasks, job = draft.tasks_of(service_id, slots), is_job(service.spec)
+    tasks = draft.tasks_of(service_id, slots)
+    job = is_job(service.spec)
     dependent = {task.slot for task, _ in misplaced(tasks, nodes)}
     self_contained: set[int] = set()
     taken: set[int] = set()

@@ -23,7 +23,8 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
     """Stops the tasks after those of stopped dependants. What has completed stays so. A job without a schedule
     continues its run at the next start, since others may wait for it."""
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
-    tasks, lowest = draft.tasks_of(service.meta.id), 0
+    tasks = draft.tasks_of(service.meta.id)
+    lowest = 0
     running = [task for task in tasks if assigned(task) and not ended(task)]
     if is_ordered(service.spec):
         lowest = max((task.slot for task in running), default=0)

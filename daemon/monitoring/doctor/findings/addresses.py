@@ -66,7 +66,8 @@ def _is_bound_to_one_address(port: objects.PortSpec) -> bool:
 
 def address_failures(address: ClusterAddress) -> Iterator[Finding]:
     """Yields the errors of one address, which also become alerts."""
-    status, subject = address.status, address.ip or address.dns_name
+    status = address.status
+    subject = address.ip or address.dns_name
     if status.hook_problem:
         yield error(
             CHECK,
@@ -97,7 +98,8 @@ def address_findings(store: Store) -> Iterator[Finding]:
 
 
 def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
-    status, subject = address.status, address.ip or address.dns_name
+    status = address.status
+    subject = address.ip or address.dns_name
     hosts = list(filter(None, (store.get(objects.Node, each) for each in status.host_ids)))
     for what, serves in (("the API", any(each.voter for each in hosts)), ("routes", any(map(serves_ingress, hosts)))):
         if hosts and not serves:

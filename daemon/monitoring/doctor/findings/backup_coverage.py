@@ -62,7 +62,8 @@ def _without_schedule(
     first = "" if targets else "create a target (`fairway backup target create --help`), and "
     in_files: dict[App, dict[str, None]] = defaultdict(dict)
     for volume in (each for each in volumes if not each.backup.cron):
-        app, message = (tenant_of(volume), volume.app), f"no scheduled backup has volume {name_in_cluster(volume)}"
+        app = (tenant_of(volume), volume.app)
+        message = f"no scheduled backup has volume {name_in_cluster(volume)}"
         if DriverCapability.FILES not in capabilities(volume.storage):
             yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
         elif key := key_in_file(volume, by_app.get(app, ())):
@@ -93,7 +94,8 @@ def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
 
 
 def _external_mounts(service: Service) -> Iterator[Finding]:
-    name, mounts = name_in_cluster(service), service.spec.container.mounts
+    name = name_in_cluster(service)
+    mounts = service.spec.container.mounts
     if paths := data_mounts(service.spec):
         advice = "back it up on the host, or bring it into a named volume: `fairway volume import --help`"
         yield shown_note(CHECK, f"Fairway does not back up the host path {', '.join(paths)} of {name}", advice)

@@ -26,7 +26,8 @@ def certificate_findings(certificates: Sequence[Certificate], now_unix_ms: int) 
 
 
 def _own_certificate_finding(users: Sequence[Certificate], now_unix_ms: int) -> Finding:
-    own, hosts = users[0].own, format_list([each.meta.name for each in users])
+    own = users[0].own
+    hosts = format_list([each.meta.name for each in users])
     works_tomorrow = own.not_before_unix_ms <= now_unix_ms < own.not_after_unix_ms - 86_400_000
     advice = advice_on(users[0], f"deploy a new one, or run `fairway secret rotate {own.secret} FILE`")
     return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {own.problem}", advice)

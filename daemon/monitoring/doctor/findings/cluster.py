@@ -49,7 +49,8 @@ from spec.pages import Page
 from spec.volumes.storage import full_name
 
 _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
-CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
+CLOCK_SKEW_MS_WARN = 500
+CLOCK_SKEW_MS_ERROR = 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
 SERVICES_MAX = 20
 MOVED_ADVICE = "if it and the voters have new addresses, run `fairway reconnect ITS-ADDRESS` on a voter"

@@ -23,7 +23,9 @@ def disk_quota_findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:
 
 def _findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:
     for tenant in tenants:
-        name, used, limit = tenant.meta.name, written_bytes(tenant), written_bytes_max(tenant)
+        name = tenant.meta.name
+        used = written_bytes(tenant)
+        limit = written_bytes_max(tenant)
         has = f"tenant {name} keeps {bytes_text(used)} outside sized volumes"
         if limit is None and used > INITIAL_WRITTEN_BYTES:
             yield warning("disk", f"{has}, and has no limit", f"set one: `fairway quota set {name} --written SIZE`")

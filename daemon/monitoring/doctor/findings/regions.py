@@ -19,7 +19,8 @@ def region_findings(regions: Iterable[Region]) -> Iterator[Finding]:
 
 
 def region_finding(region: Region) -> Finding | None:
-    name, why = region.meta.name, f": {region.problem}" * bool(region.problem)
+    name = region.meta.name
+    why = f": {region.problem}" * bool(region.problem)
     if region.state == Region.STATE_SILENT:
         advice = (
             f"run `fairway doctor` in {name}, and see that its API port and join port are open to this region's "

@@ -52,7 +52,9 @@ class ServiceHealth:
     """Evaluates a service from all its stored tasks."""
 
     def __init__(self, service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> None:
-        self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
+        self.service = service
+        self.tasks = tasks
+        self.now_unix_ms = now_unix_ms
         self.name = f"{service.app}/{service.meta.name}"
         self.wanted = desired_running_count(service, tasks)
         self.ready_tasks = [
@@ -148,7 +150,8 @@ class ServiceHealth:
         looping = [task for task in self.crashes if counts[task.slot] >= CRASHES_MIN]
         if not looping:
             return None
-        last, others = looping[-1], len({task.slot for task in looping}) - 1
+        last = looping[-1]
+        others = len({task.slot for task in looping}) - 1
         who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
         advice = GIVEN_UP_ADVICE if wanted(last) and self._is_given_up(last) else FAILURE_ADVICE
         if all(self._is_back(slot) for slot in {task.slot for task in looping}):
@@ -183,8 +186,10 @@ class ServiceHealth:
         ]
         if not stopped:
             return None
-        task, others = min(stopped, key=_end_unix_ms), len(stopped) - 1
-        stop, more = task.status.disk_stop, f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
+        task = min(stopped, key=_end_unix_ms)
+        others = len(stopped) - 1
+        stop = task.status.disk_stop
+        more = f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
         message = f"task {task.app}/{task.meta.name} of tenant {tenant_of(task)} {stop_reason(stop)}"
         return ServiceProblem(message + (more if others else ""), advice_on(task, stop_advice(task, stop)), task)
 
@@ -248,7 +253,8 @@ class ServiceHealth:
 
     def stuck_rollout(self) -> ServiceProblem | None:
         """Reports a failed or stalled rollout, but not one that waits for an operator or a configured delay."""
-        service, rollout = self.service, self.service.rollout
+        service = self.service
+        rollout = self.service.rollout
         if rollout.generation != service.generation or service.removing:
             return None
         new = [task for task in self.tasks if task.generation == service.generation]
@@ -273,7 +279,8 @@ class ServiceHealth:
 
     def _stuck_canary(self, advice: str) -> ServiceProblem | None:
         """Reports a step whose wait is long over, and whose check does not pass."""
-        rollout, steps = self.service.rollout, self.service.spec.rollout.steps
+        rollout = self.service.rollout
+        steps = self.service.spec.rollout.steps
         if not has_active_canary_check(self.service) or rollout.check_state == objects.CHECK_STATE_GOOD:
             return None
         due_unix_ms = rollout.settled_unix_ms + sum(step.wait_ms for step in steps[rollout.step : rollout.step + 1])

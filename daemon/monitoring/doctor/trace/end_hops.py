@@ -63,7 +63,8 @@ def _end(walk: HopRecorder, hop: str, where: str, task: objects.Task, end: TaskE
 
 def name(walk: HopRecorder, where: str, target: Target, here: PathObservation, policy: Verdict) -> None:
     """Compares the answer of the source host's name server with the cluster state."""
-    answer, asked = here.name, target.name
+    answer = here.name
+    asked = target.name
     found = ", ".join(answer.addresses)
     if not answer.code:
         walk.fail(

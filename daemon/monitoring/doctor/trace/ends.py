@@ -24,7 +24,12 @@ from raft.store import Store
 from raft.view import unfiltered
 
 BACKENDS_MAX = 4  # are traced; the rest behave alike
-SERVICE, TASK, HOST, OUTSIDE, UNASSIGNED, NAME = "service", "task", "host", "outside", "nobody", "name"
+SERVICE = "service"
+TASK = "task"
+HOST = "host"
+OUTSIDE = "outside"
+UNASSIGNED = "nobody"
+NAME = "name"
 EXPORT = "export"
 
 
@@ -160,7 +165,8 @@ def _by_address(store: Store, address: str, port: int, protocol: str, here: obje
             return Target(HOST, node.meta.name, "", (address,), port, protocol, node=node)
     items = region_items(unfiltered(store)).values()
     for imported in (each.imported for each in items if each.imported.vip == address):
-        peer, export = next(each.region for each in items if each.region.name == imported.region), imported.export
+        peer = next(each.region for each in items if each.region.name == imported.region)
+        export = imported.export
         label = f"{export.app}/{export.service} of region {peer.name}"
         return Target(EXPORT, label, "", (address,), port, protocol, exported=Exported(peer, export))
     for cluster in store.table(objects.Cluster):

@@ -16,7 +16,8 @@ def to_export(
 
     `far` is what the source's host has seen of the gateways.
     """
-    region, ports = exported.peer.name, [each.number for each in exported.export.ports]
+    region = exported.peer.name
+    ports = [each.number for each in exported.export.ports]
     if target.protocol != "tcp" or target.port not in (0, *ports):
         listed = ", ".join(map(str, ports))
         walk.fail(

@@ -77,7 +77,8 @@ def between(
     common = sorted(set(source.networks) & set(target_networks))
     if common:
         return Verdict(True, f"both are in network {_named(common[0], networks)}")
-    own, other = _list(source.networks, networks), _list(target_networks, networks)
+    own = _list(source.networks, networks)
+    other = _list(target_networks, networks)
     return Verdict(
         False,
         f"{source.app}/{source.meta.name} is in {own}, {target} in {other}: they share no network",

@@ -66,7 +66,8 @@ def route(
     """Checks how the source host routes packets to one task."""
     if end.task is not None and not here.forwarding:
         _no_forwarding(walk, where)
-    address, gateway = target.over(task.address), target.over(node.network.tunnel_address)
+    address = target.over(task.address)
+    gateway = target.over(node.network.tunnel_address)
     found = next((each for each in here.routes if each.address == address), None)
     if found is None:
         walk.skip("route", where, f"the route to {address} was not looked up")
@@ -159,12 +160,15 @@ def sites(
     walk: HopRecorder, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation
 ) -> None:
     """Does the check of `underlay` for a host in another site."""
-    found, where = _peer_of(here, node.meta.id), own.meta.name
-    who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", format_path(own, node, relay)
+    found = _peer_of(here, node.meta.id)
+    where = own.meta.name
+    who = f"{node.meta.name} in zone {zone_of(node) or '(none)'}"
+    how = format_path(own, node, relay)
     if found is None:
         walk.skip("sites", where, f"{node.meta.name} was not probed")
     elif found.underlay.answered:
-        latency, mtu_bytes = milliseconds(found.underlay.latency_seconds), found.overlay_large.size_bytes
+        latency = milliseconds(found.underlay.latency_seconds)
+        mtu_bytes = found.overlay_large.size_bytes
         walk.ok("sites", where, f"{who} answers in {latency} {how}; MTU {mtu_bytes}")
     else:
         message = f"{who} does not answer {how}{format_filters(here.other_filters)}"

@@ -64,7 +64,9 @@ def _label(target: Target) -> str:
 
 
 def _walk(evidence: Evidence, walk: HopRecorder) -> None:
-    source, target, here = evidence.source, evidence.target, evidence.here
+    source = evidence.source
+    target = evidence.target
+    here = evidence.here
     name = source.node.meta.name
     if isinstance(here, str):
         walk.fail("source", name, f"the host {here}", "look at `fairway doctor` and `journalctl -u fairwayd` there")
@@ -116,7 +118,8 @@ def _to_host(evidence: Evidence, walk: HopRecorder, here: PathObservation) -> No
 
 
 def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task: objects.Task) -> None:
-    source, node = evidence.source, evidence.nodes.get(task.node_id)
+    source = evidence.source
+    node = evidence.nodes.get(task.node_id)
     if node is None:
         walk.fail("peer", "", f"the host of {task.meta.name} is not known", "`fairway ps` shows where it is")
         return
@@ -140,7 +143,8 @@ def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task:
 def _between(
     evidence: Evidence, walk: HopRecorder, node: objects.Node, here: PathObservation, there: PathObservation | str
 ) -> None:
-    own, sites = evidence.source.node, evidence.sites
+    own = evidence.source.node
+    sites = evidence.sites
     path.tunnel(walk, own.meta.name, node, here)
     if sites is None or path_between(own, node, True) is Path.DIRECT:
         path.underlay(walk, own.meta.name, node, here)

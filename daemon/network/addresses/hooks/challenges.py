@@ -38,7 +38,8 @@ def present(provider: Provider, name: str, value: str, primary: Server | None) -
     lookup = _Lookup(primary)
     name = lookup.canonical(name)
     provider.add_text(name, value, TTL_S)
-    servers, began_s = lookup.name_servers(name), clock.monotonic_s()
+    servers = lookup.name_servers(name)
+    began_s = clock.monotonic_s()
     while True:
         answers = {server: _texts_at(addresses, name) for server, addresses in servers.items()}
         behind = sorted(server for server, texts in answers.items() if texts is not None and value not in texts)
@@ -100,7 +101,8 @@ class _Lookup:
 
     def name_servers(self, name: str) -> dict[str, list[Server]]:
         """Returns the addresses of the servers of the name's zone, by their names."""
-        labels, ports = name.split("."), dict(self._primaries)
+        labels = name.split(".")
+        ports = dict(self._primaries)
         zones = (self._find(".".join(labels[first:]), "NS") for first in range(len(labels) - 1))
         return {
             server: [(each, ports.get(each, 53)) for kind in ("A", "AAAA") for each in self._find(server, kind)]

@@ -12,8 +12,11 @@ from daemon.network.addresses.hooks.web_api import TTL_S_MIN, ApiFailure, WebApi
 from proto.process.backoff import delay_after
 
 URL = "https://api.hetzner.cloud/v1"
-PER_PAGE, PAGES_MAX = 50, 200
-POLL_S, POLL_S_MAX, POLLS_MAX = 1.0, 8.0, 9  # DNS actions take about 20 s, and a project has 3,600 requests an hour
+PER_PAGE = 50
+PAGES_MAX = 200
+POLL_S = 1.0  # DNS actions take about 20 s, and a project has 3,600 requests an hour
+POLL_S_MAX = 8.0
+POLLS_MAX = 9
 
 
 class Hook:
@@ -28,7 +31,8 @@ class Hook:
         )
         if floating is None:
             raise Failure(f"the token's project has no Floating IP {address}")
-        server, actions = self._server(host, host_address), f"/floating_ips/{floating['id']}/actions"
+        server = self._server(host, host_address)
+        actions = f"/floating_ips/{floating['id']}/actions"
         if floating["server"] == server:
             return
         try:
@@ -41,7 +45,8 @@ class Hook:
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records, one RRSet per type. Deletions come last."""
-        (rrsets, label), ttl_s = self._locate(name), max(ttl_s, TTL_S_MIN)
+        (rrsets, label) = self._locate(name)
+        ttl_s = max(ttl_s, TTL_S_MIN)
         for kind, values in sorted(records.items(), key=lambda each: not each[1]):
             path = f"{rrsets}/{label}/{kind}"
             old = self._rrset(path)
@@ -64,7 +69,8 @@ class Hook:
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
         rrsets, label = self._locate(name)
-        old, body = self._rrset(f"{rrsets}/{label}/TXT"), {"records": [{"value": f'"{value}"'}]}
+        old = self._rrset(f"{rrsets}/{label}/TXT")
+        body = {"records": [{"value": f'"{value}"'}]}
         if old is None or value not in _values(old):
             ttl = {"ttl": max(ttl_s, TTL_S_MIN)} if old is None else {}
             self._act("POST", f"{rrsets}/{label}/TXT/actions/add_records", {**body, **ttl})

@@ -41,7 +41,8 @@ class Hook:
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records in one transaction. Servers ignore a no-op update, but also one beside a CNAME."""
-        owner, update = dns.name.from_text(name), dns.update.UpdateMessage(self._zone_of(name))
+        owner = dns.name.from_text(name)
+        update = dns.update.UpdateMessage(self._zone_of(name))
         update.absent(owner, "CNAME")
         if all(self._has(name, kind, values, ttl_s) for kind, values in records.items()):
             return
@@ -52,7 +53,8 @@ class Hook:
         self._send(update, name, " and ".join(records))
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
-        owner, update = dns.name.from_text(name), dns.update.UpdateMessage(self._zone_of(name))
+        owner = dns.name.from_text(name)
+        update = dns.update.UpdateMessage(self._zone_of(name))
         update.absent(owner, "CNAME")
         update.add(owner, self._read(name, "TXT")[1] or ttl_s, "TXT", value)  # a set of records has one TTL
         self._send(update, name, "TXT")
@@ -63,7 +65,8 @@ class Hook:
         self._send(update, name, "TXT")
 
     def _send(self, update: dns.update.UpdateMessage, name: str, kinds: str) -> None:
-        code, zone = self._ask(update).rcode(), update.origin
+        code = self._ask(update).rcode()
+        zone = update.origin
         if code == dns.rcode.YXRRSET:
             raise Failure(f"{name} has a CNAME record; remove it")
         if code != dns.rcode.NOERROR:

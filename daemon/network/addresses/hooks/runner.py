@@ -46,7 +46,8 @@ async def run_program(
     With `variables` None it inherits the daemon's environment. With `explains` its output is the failure message. On
     timeout or cancellation it is killed with its children, so that it cannot undo what a later run does.
     """
-    nothing, verb = subprocess.DEVNULL, arguments[0]
+    nothing = subprocess.DEVNULL
+    verb = arguments[0]
     # A pipe would keep us waiting for what the hook leaves running in the background.
     with open(os.memfd_create("hook"), "w+b") as output:  # noqa: ASYNC230, PTH123
         try:

@@ -28,7 +28,8 @@ class WebApi:
 
     def __init__(self, url: str, token: str, error_of: Callable[[Any], tuple[object, str]]) -> None:
         parts = urlsplit(url)
-        self._host, self._error_of = parts.hostname or "", error_of
+        self._host = parts.hostname or ""
+        self._error_of = error_of
         if parts.scheme != "https" and not (parts.scheme == "http" and is_loopback(self._host)):
             raise Failure("the URL of the API must begin with https://")
         if not (token.isascii() and token.isprintable()):
@@ -54,5 +55,6 @@ class WebApi:
                 return body
             code, message = self._error_of(body)
         except (ValueError, LookupError, TypeError):
-            code, message = None, "not an answer of the API"
+            code = None
+            message = "not an answer of the API"
         raise ApiFailure(f"{self._host} answers {response.status_code}: {message}", code)

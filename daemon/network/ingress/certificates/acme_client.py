@@ -34,7 +34,8 @@ from spec.http.issuers import CHALLENGES, binding_key
 
 logger = logging.getLogger(__name__)
 
-REQUEST_S_MAX, HOOK_S_MAX = 20, 600
+REQUEST_S_MAX = 20
+HOOK_S_MAX = 600
 STEP_S_MAX = 600  # for validating, and again for signing: some CAs take minutes
 RETRY_AFTER_S_MAX = 31 * 86_400  # Let's Encrypt counts over a week
 Publish = Callable[[ChallengeKind.ValueType, str], None]  # returns when all hosts answer with this key authorization
@@ -105,7 +106,8 @@ def order(
 ) -> tuple[bytes, bytes]:
     """Orders a certificate; returns chain and key in PEM. `replaces_pem`: this server's last chain. Raises Refused."""
     kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
-    key, account = private_key_pem(new_private_key()), josepy.JWKEC(key=load_private_key(account_key))
+    key = private_key_pem(new_private_key())
+    account = josepy.JWKEC(key=load_private_key(account_key))
     with _connected(issuer, account) as (server, network), contextlib.ExitStack() as records:
         _sign_in(server, network, issuer, eab_key)
         if replaces_pem and hasattr(server.directory, "renewalInfo"):
@@ -185,7 +187,8 @@ def _certificate_id(chain_pem: str) -> str:
     keys = (
         each.value.key_identifier for each in leaf.extensions if isinstance(each.value, x509.AuthorityKeyIdentifier)
     )
-    key_id, serial = next(keys, None), leaf.serial_number
+    key_id = next(keys, None)
+    serial = leaf.serial_number
     serial_der = serial.to_bytes(serial.bit_length() // 8 + 1, "big", signed=True)
     return f"{josepy.encode_b64jose(key_id)}.{josepy.encode_b64jose(serial_der)}" if key_id else ""
 

@@ -38,7 +38,8 @@ QUERIES_AT_ONCE_MAX = 8
 THREADS_MAX = 2 * AT_ONCE_MAX  # includes threads of abandoned orders that still wait for their hook
 POLL_INTERVAL_S = 10
 PUBLISH_S_MAX = 15.0  # for all hosts to answer a challenge; one that does not may not be asked at all
-ADVICE_MS_MIN, ADVICE_MS_MAX = 60_000, 6 * 3_600_000
+ADVICE_MS_MIN = 60_000
+ADVICE_MS_MAX = 6 * 3_600_000
 Stored = TypeVar("Stored", Certificate, Issuer)
 _ORDERING = changes_to("certificates", "issuers", "clusters", "route_authorities")
 
@@ -100,7 +101,8 @@ class CertificateController:
         ]
 
     async def _list(self) -> None:
-        store, identity = self._context.store, self._context.identity
+        store = self._context.store
+        identity = self._context.identity
 
         def opened(file_id: str) -> bytes | None:
             file = store.get(TaskFile, file_id)
@@ -137,14 +139,18 @@ class CertificateController:
                     work.changed.set()
 
     def _start_due(self, own: bool, work: _RunningJobs, nursery: trio.Nursery) -> None:
-        store, now, due = self._context.store, clock.unix_ms(), []
+        store = self._context.store
+        now = clock.unix_ms()
+        due = []
         issuers = {each.meta.name: each for each in store.table(Issuer)}
-        key_epoch, ca_id = cluster_of(store).route_key_epoch, route_ca_id(store)
+        key_epoch = cluster_of(store).route_key_epoch
+        ca_id = route_ca_id(store)
         self._advice_unix_ms = {key: when for key, when in self._advice_unix_ms.items() if when > now}
         for each in store.table(Certificate):
             if not each.issuer or (each.issuer == CLUSTER_ISSUER) != own:
                 continue
-            key, issuer = each.meta.id, issuers.get(each.issuer)
+            key = each.meta.id
+            issuer = issuers.get(each.issuer)
             if (order := work.orders.get(key)) is not None:
                 if not order.is_for(each, issuer):
                     order.scope.cancel()
@@ -163,14 +169,17 @@ class CertificateController:
         return bool(certificate.chain_pem) and not certificate.failures and not asked
 
     async def _order(self, certificate: Certificate, issuer: Issuer | None) -> None:
-        identity, host = self._context.identity, certificate.meta.name
+        identity = self._context.identity
+        host = certificate.meta.name
         key_epoch = cluster_of(self._context.store).route_key_epoch
         ca_id = route_ca_id(self._context.store) if certificate.issuer == CLUSTER_ISSUER else ""
         origin = plan.origin(certificate, issuer)
 
         def issued(latest: Certificate) -> None:
             plan.note_issued(latest, chain, origin, clock.unix_ms())
-            latest.sealed_key, latest.key_epoch, latest.route_ca_id = key, key_epoch, ca_id
+            latest.sealed_key = key
+            latest.key_epoch = key_epoch
+            latest.route_ca_id = ca_id
             seal_fields(identity, latest)
 
         def failed(latest: Certificate) -> None:
@@ -201,7 +210,10 @@ class CertificateController:
             await self._change(certificate, failed)
 
     async def _ask(self, certificate: Certificate, issuer: Issuer | None) -> None:
-        renew, again, problem, wait_ms = None, clock.unix_ms() + plan.RETRY_MS_MAX, "", 0
+        renew = None
+        again = clock.unix_ms() + plan.RETRY_MS_MAX
+        problem = ""
+        wait_ms = 0
 
         def advised(latest: Certificate) -> None:
             if latest.meta.version == certificate.meta.version:  # else an order changed it during the query
@@ -237,7 +249,8 @@ class CertificateController:
 
     async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, proof: str) -> None:
         def challenged(latest: Certificate) -> None:
-            latest.challenge, latest.key_authorization = kind, proof
+            latest.challenge = kind
+            latest.key_authorization = proof
 
         revision = await self._change(certificate, challenged)
         with trio.move_on_after(PUBLISH_S_MAX):

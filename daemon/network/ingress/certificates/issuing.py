@@ -20,7 +20,8 @@ _ACME_IDENTIFIER = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 
 def workload_identity(authority: CertificateAuthority, spiffe_id: str, now_unix_ms: int) -> bytes:
     """Returns a mesh certificate for the SPIFFE ID, followed by its key, in PEM."""
-    key, names = new_private_key(), (x509.UniformResourceIdentifier(spiffe_id),)
+    key = new_private_key()
+    names = (x509.UniformResourceIdentifier(spiffe_id),)
     usages = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
     leaf = authority.sign_leaf("Fairway workload", key.public_key(), names, usages, now_unix_ms, IDENTITY_LIFETIME_DAYS)
     return leaf + private_key_pem(key)
@@ -28,15 +29,19 @@ def workload_identity(authority: CertificateAuthority, spiffe_id: str, now_unix_
 
 def server_certificate(authority: CertificateAuthority, host: str, now_unix_ms: int) -> tuple[bytes, bytes]:
     """Returns a server certificate for the host name, and its key, in PEM."""
-    key, names, usages = new_private_key(), (x509.DNSName(host),), (ExtendedKeyUsageOID.SERVER_AUTH,)
+    key = new_private_key()
+    names = (x509.DNSName(host),)
+    usages = (ExtendedKeyUsageOID.SERVER_AUTH,)
     leaf = authority.sign_leaf("Fairway ingress", key.public_key(), names, usages, now_unix_ms, SERVER_LIFETIME_DAYS)
     return leaf, private_key_pem(key)
 
 
 def challenge_certificate(host: str, key_authorization: str) -> bytes:
     """Returns the certificate and key that answer a TLS-ALPN-01 challenge (RFC 8737, section 3)."""
-    key, name = new_private_key(), x509.Name.from_rfc4514_string("CN=ACME challenge")
-    now, day = datetime.datetime.fromtimestamp(clock.unix_s(), datetime.UTC), datetime.timedelta(days=1)
+    key = new_private_key()
+    name = x509.Name.from_rfc4514_string("CN=ACME challenge")
+    now = datetime.datetime.fromtimestamp(clock.unix_s(), datetime.UTC)
+    day = datetime.timedelta(days=1)
     proof = b"\x04\x20" + hashlib.sha256(key_authorization.encode()).digest()  # an OCTET STRING in DER
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())

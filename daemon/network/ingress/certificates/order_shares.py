@@ -13,7 +13,8 @@ from spec.http.routes import CLUSTER_ISSUER
 ORDERS_AN_HOUR_MAX = 20  # of an isolated tenant at one issuer; Let's Encrypt allows an account 300 in three hours
 HOUR_MS = 3_600_000
 IN_LANE_MAX = 8  # concurrent orders per lane (tenant and issuer); wildcards wait for DNS and get their own lane
-SHARED_MAX, AT_ONCE_MAX = 32, 64  # concurrent orders in total; the difference is reserved for idle lanes
+SHARED_MAX = 32  # concurrent orders; the rest of AT_ONCE_MAX is reserved for idle lanes
+AT_ONCE_MAX = 64  # concurrent orders in total
 
 
 class RateLimited(Refused):
@@ -43,7 +44,8 @@ class OrderScheduler:
             for key, times in self._ordered_unix_ms.items()
             if (recent := [each for each in times if 0 <= now_unix_ms - each < HOUR_MS])
         }
-        lanes, tenants = Counter(map(_lane, running)), Counter(each.meta.tenant for each in running)
+        lanes = Counter(map(_lane, running))
+        tenants = Counter(each.meta.tenant for each in running)
         queues: dict[str, list[Certificate]] = {}
         for each in sorted(due, key=lambda each: (not each.chain_pem, each.failures, each.renew_unix_ms)):
             queues.setdefault(each.meta.tenant, []).append(each)

@@ -13,7 +13,8 @@ from raft.store import Store
 from spec.formatting import utc_text
 from spec.http.certificates import bundle_in, is_in_order
 
-LEFT_MS_WARN, LIFETIME_LEFT_WARN = 14 * 86_400_000, 0.2  # whichever is less
+LEFT_MS_WARN = 14 * 86_400_000  # or LIFETIME_LEFT_WARN of the lifetime, whichever is less
+LIFETIME_LEFT_WARN = 0.2
 CLOCK_SKEW_MS_MAX = 300_000
 ContentOf = Callable[[str], bytes | None]  # by the id of a file
 
@@ -26,13 +27,15 @@ def described(tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_u
     """Returns a certificate's dates (none if unreadable) and problem. Reuses those of `known` for the same files."""
     own = OwnCertificate(secret=tls.certificate.name, file_ids=file_ids(tls))
     if known.file_ids == own.file_ids and known.not_after_unix_ms:
-        own.not_before_unix_ms, own.not_after_unix_ms = known.not_before_unix_ms, known.not_after_unix_ms
+        own.not_before_unix_ms = known.not_before_unix_ms
+        own.not_after_unix_ms = known.not_after_unix_ms
     else:
         try:
             bundle = bundle_in(*(content_of(each) or b"" for each in own.file_ids))
         except (ValueError, Refused):
             return own
-        own.not_before_unix_ms, own.not_after_unix_ms = bundle.not_before_unix_ms, bundle.not_after_unix_ms
+        own.not_before_unix_ms = bundle.not_before_unix_ms
+        own.not_after_unix_ms = bundle.not_after_unix_ms
     if state := _state(own, now_unix_ms):
         own.problem = f"the certificate in secret {own.secret} {state}"
     return own
@@ -60,7 +63,8 @@ def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: Con
 
 
 def _state(own: OwnCertificate, now_unix_ms: int) -> str:
-    start, end = own.not_before_unix_ms, own.not_after_unix_ms
+    start = own.not_before_unix_ms
+    end = own.not_after_unix_ms
     if now_unix_ms > end:
         return f"expired on {utc_text(end)}"
     if not is_valid(own, now_unix_ms):

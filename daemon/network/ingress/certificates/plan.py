@@ -22,7 +22,8 @@ from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT
 from spec.rehearsal import HELD_BACK
 
 DAY_MS = 86_400_000
-RETRY_MS_MIN, RETRY_MS_MAX = 60_000, 3_600_000  # tripling: Let's Encrypt allows five failures an hour
+RETRY_MS_MIN = 60_000  # tripling: Let's Encrypt allows five failures an hour
+RETRY_MS_MAX = 3_600_000
 RETRY_WITHOUT_CERTIFICATE_MS_MAX = DAY_MS  # it pauses a name after 1,152 failures in a row, and forgets one a day
 SHORT_LIFETIME_MS_MAX = 10 * DAY_MS
 PROBLEM_CHARACTERS_MAX = 2000
@@ -69,7 +70,8 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
             draft.delete(before)
         elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or own != before.own:
             after = draft.edit(before)
-            after.issuer, after.meta.tenant = tls.issuer, tenant or before.meta.tenant
+            after.issuer = tls.issuer
+            after.meta.tenant = tenant or before.meta.tenant
             after.ClearField("own")
             if own.secret:
                 after.own.CopyFrom(own)
@@ -161,7 +163,8 @@ def lifetime_unix_ms(certificate: Certificate, share: float) -> int:
 
 
 def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_unix_ms: int) -> None:
-    certificate.chain_pem, certificate.issued_by = chain_pem.decode(), issued_by
+    certificate.chain_pem = chain_pem.decode()
+    certificate.issued_by = issued_by
     validity = validity_unix_ms(x509.load_pem_x509_certificate(chain_pem))
     certificate.not_before_unix_ms, certificate.not_after_unix_ms = validity
     _reset_renewal(certificate)
@@ -175,12 +178,14 @@ def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> No
     certificate.renew_unix_ms = now_unix_ms + min(RETRY_MS_MIN * 3 ** min(certificate.failures, 8), pause_ms_max)
     certificate.failures += 1
     _lift_limit(certificate)
-    certificate.problem, certificate.key_authorization = _shortened(problem), ""
+    certificate.problem = _shortened(problem)
+    certificate.key_authorization = ""
 
 
 def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> None:
     """Records a rate limit; call it after `note_failure`. Also sets `renew_unix_ms`, all that an older leader reads."""
-    certificate.limited_by, certificate.limited_until_unix_ms = directory, until_unix_ms
+    certificate.limited_by = directory
+    certificate.limited_until_unix_ms = until_unix_ms
     certificate.renew_unix_ms = max(certificate.renew_unix_ms, until_unix_ms)
     certificate.problem = _shortened(f"limited until {utc_text(until_unix_ms)}: {certificate.problem}")
 
@@ -194,18 +199,18 @@ def record_renewal_info(certificate: Certificate, renew_unix_ms: int | None, pro
 
 def _reset_renewal(certificate: Certificate) -> None:
     short = certificate.not_after_unix_ms - certificate.not_before_unix_ms < SHORT_LIFETIME_MS_MAX
-    certificate.renew_unix_ms, certificate.failures = lifetime_unix_ms(certificate, 1 / 2 if short else 2 / 3), 0
+    certificate.renew_unix_ms = lifetime_unix_ms(certificate, 1 / 2 if short else 2 / 3)
+    certificate.failures = 0
     certificate.problem = certificate.key_authorization = ""
 
 
 def _lift_limit(certificate: Certificate) -> None:
-    certificate.limited_by, certificate.limited_until_unix_ms = "", 0
+    certificate.limited_by = ""
+    certificate.limited_until_unix_ms = 0
 
 
 def _shortened(problem: str) -> str:
     """Returns the message as one line, cut in the middle because servers put the helpful link at the end."""
-    text, half = (
-        " ".join("".join(each if each.isprintable() else " " for each in problem).split()),
-        PROBLEM_CHARACTERS_MAX // 2,
-    )
+    text = " ".join("".join(each if each.isprintable() else " " for each in problem).split())
+    half = PROBLEM_CHARACTERS_MAX // 2
     return text if len(text) <= PROBLEM_CHARACTERS_MAX else f"{text[: half - 5]} ... {text[-half:]}"

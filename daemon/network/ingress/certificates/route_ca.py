@@ -138,7 +138,8 @@ def _switch(authority: RouteAuthority) -> None:
 
 
 def _drop_next(authority: RouteAuthority) -> None:
-    authority.next_certificate_pem, authority.sealed_next_key = "", b""
+    authority.next_certificate_pem = ""
+    authority.sealed_next_key = b""
     del authority.next_domains[:]
 
 

@@ -37,9 +37,12 @@ from spec.http.files import authorities_in
 
 logger = logging.getLogger(__name__)
 
-AT_ONCE_MAX, TENANT_AT_ONCE_MAX = 64, 8
-RETRY_S_MIN, RETRY_S_MAX = 2.0, 60.0
-ANSWER_BYTES_MAX, ANSWER_S_MAX = 512 << 10, 5.0
+AT_ONCE_MAX = 64
+TENANT_AT_ONCE_MAX = 8
+RETRY_S_MIN = 2.0
+RETRY_S_MAX = 60.0
+ANSWER_BYTES_MAX = 512 << 10
+ANSWER_S_MAX = 5.0
 _validating = trio.CapacityLimiter(1)
 
 
@@ -58,7 +61,8 @@ class KeySetController:
         return Loop("JWT keys", 60, self._round, wakes=changes_to("services"), share_max=0.05)
 
     async def _round(self) -> float | None:
-        store, now_s = self._context.store, trio.current_time()
+        store = self._context.store
+        now_s = trio.current_time()
         wanted = {(key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()}
         self._next = {each: self._next.get(each, _NextFetch()) for each in wanted}
         if len(store.table(KeySet)):
@@ -75,7 +79,9 @@ class KeySetController:
         return min((max(each.at_s - trio.current_time(), 0) for each in self._next.values()), default=None)
 
     async def _refresh(self, source: tuple[plan.Key, str, int], auth: JwtAuth) -> None:
-        context, key, keys = self._context, source[0], None
+        context = self._context
+        key = source[0]
+        keys = None
         before = context.store.table(KeySet).unique("name", key) or KeySet()
         inside: list[str] = []
 
@@ -91,13 +97,15 @@ class KeySetController:
                 await trio.to_thread.run_sync(
                     check_with_envoy, fetched, proxy_settings(context.config), limiter=_validating
                 )
-            keys, problem = fetched, "" if fetched else "the server has no public key that the proxy can use"
+            keys = fetched
+            problem = "" if fetched else "the server has no public key that the proxy can use"
         except Refused as refused:
             problem = refused.message
         except Exception as error:  # it must not end the fetches of other routes
             problem = describe(error)
             logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
-        every_s, failures = (auth.refresh_ms or REFRESH_MS) / 1000, self._next[source].failures
+        every_s = (auth.refresh_ms or REFRESH_MS) / 1000
+        failures = self._next[source].failures
         wait_s = min(every_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else every_s
         await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem, not inside))
         self._next[source] = _NextFetch(trio.current_time() + wait_s, failures + 1 if problem else 0)
@@ -107,7 +115,8 @@ class KeySetController:
     def _ca_pem(self, auth: JwtAuth) -> str:
         if not auth.HasField("ca"):
             return ""
-        identity, file = self._context.identity, self._context.store.get(objects.TaskFile, auth.ca.file_id)
+        identity = self._context.identity
+        file = self._context.store.get(objects.TaskFile, auth.ca.file_id)
         pem = file and authorities_in(content_of(file, identity.cluster_id, identity.cluster_key))
         if not pem:  # which would mean the public CAs
             raise Refused(f"config {auth.ca.name} has no certificate")

@@ -9,7 +9,8 @@ from joserfc.jwk import RSAKey
 from daemon.access.oidc.signatures import KEYS_MAX, signing_keys
 from spec.http.auth import KEY_SET_BYTES_MAX
 
-RSA_BITS_MIN, RSA_BITS_MAX = 2048, 8192
+RSA_BITS_MIN = 2048
+RSA_BITS_MAX = 8192
 _ALGORITHMS = {  # by curve
     None: ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     "P-256": ("ES256",),

@@ -41,7 +41,8 @@ async def backup_pieces(
         seal=sealed(seal, key, cluster_key_for(member.store, identity), cluster.meta.id, authenticates=True),
     )
     # The first piece lists the store, which is this thread's; the others only read objects that nobody alters.
-    wanted, paths = referenced_project_files(member.store), dict[str, Path]()
+    wanted = referenced_project_files(member.store)
+    paths = dict[str, Path]()
     files = functools.partial(pieces_of, paths) if wanted else None
     pieces = backup_of(member.store, header, member.status().term, files, key)
     yield next(pieces)

@@ -117,7 +117,9 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
         if volume.anonymous.blank:
             after.anonymous.blank = False
     if driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.removing and _is_searched(volume):
-        after.node_id, after.problem, after.unchanged = node_id, "", False
+        after.node_id = node_id
+        after.problem = ""
+        after.unchanged = False
         after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
         if not volume.conversion.copied:
             after.ClearField("conversion")
@@ -142,7 +144,9 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
     if from_target or policy_of(subject) is not None or status_of(subject).ByteSize():
         status = status_of(after)
         status.series, status.guarded = new_id(), status.guarded or from_target
-        status.due_unix_ms, status.owed_since_unix_ms, status.retention_due = 0, 0, False
+        status.due_unix_ms = 0
+        status.owed_since_unix_ms = 0
+        status.retention_due = False
         if isinstance(after, BackupTarget):  # the operator has chosen this state
             status.ClearField("ahead")
         if status.run.drill_of:  # its end removes the scratch volume

@@ -112,7 +112,8 @@ def restored(
     key = load_or_create_key(config.identity_folder)
     certificate = load_certificate(authority.sign_node(key.public_key(), cluster.meta.id, now_unix_ms))
     node = first_node(config, key.public_key(), validity_unix_ms(certificate)[1])
-    node.meta.name, node.address = name, address
+    node.meta.name = name
+    node.address = address
     node.meta.labels.update(request.labels)
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
@@ -159,7 +160,8 @@ def _inherit_site(store: Store, node: objects.Node, public_address: str, rehears
     if (twin := store.table(objects.Node).unique("name", node.meta.name)) is not None:
         node.meta.labels.setdefault(ZONE_LABEL, zone_of(twin))
         if not (public_address or rehearsal) and (twin.address, zone_of(twin)) == (node.address, zone_of(node)):
-            node.public_address, node.public_port = twin.public_address, twin.public_port
+            node.public_address = twin.public_address
+            node.public_port = twin.public_port
     rules.require_zone(store, node)
 
 

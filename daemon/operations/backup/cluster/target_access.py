@@ -28,12 +28,14 @@ def operator_access(identity: Identity, target: BackupTarget) -> BackupAccess:
 def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
     """Returns the credentials that a host gets for a run. Raises Refused."""
     access = operator_access(identity, target)
-    access.password, access.key_id = unseal_field(identity, target, "sealed_host_password").decode(), target.host_key_id
+    access.password = unseal_field(identity, target, "sealed_host_password").decode()
+    access.key_id = target.host_key_id
     return access
 
 
 def set_access(identity: Identity, target: BackupTarget, own: BackupAccess, hosts: BackupAccess) -> None:
     """Seals the operator's and the hosts' credentials into the target, in place."""
-    target.location, target.host_key_id = location_of(own.repository), hosts.key_id
+    target.location = location_of(own.repository)
+    target.host_key_id = hosts.key_id
     target.sealed_access, target.sealed_host_password = own.SerializeToString(), hosts.password.encode()
     seal_fields(identity, target)

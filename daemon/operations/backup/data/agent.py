@@ -111,7 +111,8 @@ class BackupAgent:
                 nursery.start_soon(self._execute, run)
 
     async def _execute(self, run: _Run) -> None:
-        job, result = run.job, None
+        job = run.job
+        result = None
         repository = self.open_repository(job.access)
 
         async def attempt() -> BackupResult:

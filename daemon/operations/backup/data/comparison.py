@@ -22,7 +22,8 @@ from proto.rules.levels import TRASH_LEVEL
 from raft.cluster_level import feature_level_of
 from storage.restic.process import ResticFailure
 
-RETRY_S, TRIES_MAX = 60.0, 10  # at the start of a term; the next backup compares in any case
+RETRY_S = 60.0  # at the start of a term; the next backup compares in any case
+TRIES_MAX = 10
 
 
 @dataclass
@@ -63,7 +64,8 @@ class TargetComparison:
             await trio.sleep(RETRY_S)
 
     async def _compare(self, name: str) -> None:
-        listing, asked_s = self._listings.setdefault(name, _Listing()), trio.current_time()
+        listing = self._listings.setdefault(name, _Listing())
+        asked_s = trio.current_time()
         async with listing.lock:
             if listing.ended_s <= asked_s:
                 listing.problem = await self._list(name)

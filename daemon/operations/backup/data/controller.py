@@ -149,7 +149,9 @@ class BackupController:
 
     async def _check_quota(self, volume: Volume, progress: BackupProgress) -> None:
         """Raises Refused if the tenant has no room. A damaged repository cannot be measured, and needs new backups."""
-        store, run, tenant = self._voter.store, volume.backup_status.run, tenant_of(volume)
+        store = self._voter.store
+        run = volume.backup_status.run
+        tenant = tenant_of(volume)
         if run.node_id or not tenant_limits.is_counted(store, volume):
             return
         if (target := find_target(store, run.target, tenant)).verification.damaged:
@@ -170,12 +172,14 @@ class BackupController:
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
         """Backs up the state with the operator's password, so that it fails whenever a recovery would."""
         own = operator_access(self._voter.identity, target)
-        repository, labels = self._open(own), labels_of(self._voter.store, target)
+        repository = self._open(own)
+        labels = labels_of(self._voter.store, target)
         write = partial(self._state.write, repository, own.password, labels, target, progress)
         return await retry_while_locked(repository, progress, write)
 
     async def _ask_host(self, volume_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
-        voter, heard_s = self._voter, trio.current_time()
+        voter = self._voter
+        heard_s = trio.current_time()
         while True:
             volume = self._subject(volume_id, run_id)
             assert isinstance(volume, Volume)
@@ -202,7 +206,8 @@ class BackupController:
                 continue
             if drills.is_abandoned(voter.store, volume):
                 return BackupResult(error=CANCELLED, postponed=True)
-            job, ended = self._job(volume), ended_staged_task(voter.store, volume)
+            job = self._job(volume)
+            ended = ended_staged_task(voter.store, volume)
             try:
                 state: BackupJobState = await voter.forward_to(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
                 if state.HasField("result") or state.progress.short_of_space:
@@ -226,7 +231,8 @@ class BackupController:
 
     async def _answer_host(self, volume: Volume, node_id: str, progress: BackupProgress) -> None:
         """Records that the host has accepted the run, and does what it asks for."""
-        volume_id, run = volume.meta.id, volume.backup_status.run
+        volume_id = volume.meta.id
+        run = volume.backup_status.run
         if not run.node_id or progress.restarts > run.restarts:
             await self._commit(lambda draft: plan_progress(draft, volume_id, run.id, node_id, progress.restarts))
         if progress.growth != run.growth:
@@ -247,7 +253,8 @@ class BackupController:
         return ""
 
     def _job(self, volume: Volume) -> BackupJob:
-        store, run = self._voter.store, volume.backup_status.run
+        store = self._voter.store
+        run = volume.backup_status.run
         if run.node_id:
             return BackupJob(run=run, volume_id=volume.meta.id)
         job = job_of(store, volume)

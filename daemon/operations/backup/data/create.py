@@ -63,7 +63,8 @@ class BackupMaker:
         """Backs up the dump and then the files, so that they include everything that the dump refers to."""
         if work.job.awaits_service:
             await self._wait_for_start(work)
-        job, hooked = work.job, work.hooked()
+        job = work.job
+        hooked = work.hooked()
         if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
             advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
             raise StorageFailure(f"no task is running that could make the dump; start its service, or {advice}")
@@ -117,7 +118,8 @@ class BackupMaker:
         result.files, result.bytes = result.snapshot.files, result.snapshot.bytes
 
     async def _copy(self, work: BackupContext, problems: list[str]) -> BackupResult:
-        job, volume = work.job, work.volume
+        job = work.job
+        volume = work.volume
         job.labels.link = ""
         enter_phase(work.progress, "preparing")
         async with self._files(volume) as path, contextlib.AsyncExitStack() as stack:
@@ -143,7 +145,8 @@ class BackupMaker:
     @contextlib.asynccontextmanager
     async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
         """Yields a temporary snapshot of a volume opened by `_files`. One left by a crash is deleted as unused."""
-        role, point = self.host.roles[volume.meta.id], VolumeSnapshot(id=SNAPSHOT_ID)
+        role = self.host.roles[volume.meta.id]
+        point = VolumeSnapshot(id=SNAPSHOT_ID)
         role.pinned.add(SNAPSHOT_ID)
         try:
             async with role.lock:
@@ -165,7 +168,8 @@ async def _store(
     work: BackupContext, path: Path, labels: BackupSnapshot, dumped: list[str], dump_bytes: int = 0
 ) -> BackupResult:
     """Backs up the folder, except for `dumped`: the patterns of the files that a dump replaces."""
-    job, show = work.job, enter_phase(work.progress, "copying")
+    job = work.job
+    show = enter_phase(work.progress, "copying")
 
     def tell(done_bytes: int, total_bytes: int) -> None:
         show(done_bytes, total_bytes)

@@ -103,7 +103,8 @@ def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Non
 
 
 def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
-    store, snapshot = draft.store, volume.backup_status.good.snapshot
+    store = draft.store
+    snapshot = volume.backup_status.good.snapshot
     node = store.get(Node, volume.node_id) or Node()
     if RECIPES[service.spec.backup.recipe].in_memory:
         limit_bytes = service.spec.resources.memory_limit_bytes or node.description.memory_bytes
@@ -111,9 +112,11 @@ def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
             return False
     scratch = Volume(meta=Meta(tenant=volume.meta.tenant))
     if volume.storage.driver == IMAGE:
-        pool, scratch.storage.size_bytes = volume.pool, volume.storage.size_bytes
+        pool = volume.pool
+        scratch.storage.size_bytes = volume.storage.size_bytes
     else:
-        pool, scratch.storage.size_bytes = DEFAULT_POOL, need_of_dump(snapshot).wanted_bytes
+        pool = DEFAULT_POOL
+        scratch.storage.size_bytes = need_of_dump(snapshot).wanted_bytes
     pools = (each for each in node.description.storage.pools if each.name == pool)
     if sum(draft.pools.left_bytes(node.meta.id, each) for each in pools) < ROOM_FACTOR * scratch.storage.size_bytes:
         return False
@@ -123,7 +126,8 @@ def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
 
 def _plan_schedule(draft: Draft, volume: Volume) -> bool:
     """Returns whether a drill begins."""
-    status, policy = volume.backup_status, volume.backup
+    status = volume.backup_status
+    policy = volume.backup
     following = parse(policy.drill_cron, policy.time_zone).next_after(draft.now_unix_ms)
     draft.edit(volume).backup_status.drill_due_unix_ms = following or 0
     if not status.drill_due_unix_ms or not status.HasField("good") or volume.removing or drill_of(draft.store, volume):
@@ -145,7 +149,9 @@ def drill_of(store: Store, volume: Volume) -> BackupRun | None:
 
 def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> BackupRun:
     """Starts a drill of the last good backup, or returns the one in progress. Raises Refused before any change."""
-    store, snapshot, name = draft.store, volume.backup_status.good.snapshot, full_name(volume)
+    store = draft.store
+    snapshot = volume.backup_status.good.snapshot
+    name = full_name(volume)
     require_level(store, RECOVERY_LEVEL, "drills")
     if (run := drill_of(store, volume)) is not None:
         return run
@@ -158,9 +164,12 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
     if loads and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
         raise Refused(f"the backup is a dump, and no service of volume {name} can load it", Kind.NOT_POSSIBLE)
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
-    run.drill_of, run.load, run.staged = volume.meta.id, loads, service is not None
+    run.drill_of = volume.meta.id
+    run.load = loads
+    run.staged = service is not None
     meta = Meta(id=draft.new_id(), name=f"drill-{run.id[-_NAME_CHARACTERS:].lower()}", tenant=volume.meta.tenant)
-    meta.created_unix_ms, meta.format = draft.now_unix_ms, volume.meta.format
+    meta.created_unix_ms = draft.now_unix_ms
+    meta.format = volume.meta.format
     scratch = Volume(meta=meta, app=(service or volume).app)
     scratch.backup_status.run.CopyFrom(run)
     scratch.backup_status.loading = run.staged
@@ -180,7 +189,8 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
     hooked = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
 
     def rank(service: Service) -> tuple[bool, bool, bool, str]:
-        hooks, mounts = hooked.get(service.meta.id), mounts_of(draft.store, service, volume)
+        hooks = hooked.get(service.meta.id)
+        mounts = mounts_of(draft.store, service, volume)
         only_reads = all(each.read_only for each in mounts)
         return not (hooks and hooks.HasField("load")), hooks is None, only_reads, service.meta.name
 
@@ -190,7 +200,8 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
 
 def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
     """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
-    own, targets = spec_for(service, volume), {each.target for each in mounts_of(store, service, volume)}
+    own = spec_for(service, volume)
+    targets = {each.target for each in mounts_of(store, service, volume)}
     spec = one_off_spec(ServiceSpec(resources=own.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
         spec.resources.ClearField(name)
@@ -217,7 +228,8 @@ def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
     """Removes the drill's service and `scratch` (changed in place), and records the result that `run` holds."""
     for service, _ in users_of(draft, scratch):
         draft.edit(service).removing = True
-    scratch.removing, scratch.backup_status.loading = True, False
+    scratch.removing = True
+    scratch.backup_status.loading = False
     if (volume := draft.store.get(Volume, run.drill_of)) is not None and not (run.result.postponed or run.cancelled):
         status = draft.edit(volume).backup_status
         status.drill.CopyFrom(run)

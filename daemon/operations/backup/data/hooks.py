@@ -22,11 +22,14 @@ from storage.restic.process import Feed, Write
 
 logger = logging.getLogger(__name__)
 
-BEFORE_S_MAX, AFTER_S_MAX, CHECK_S_MAX = 3600.0, 600.0, 600.0
+BEFORE_S_MAX = 3600.0
+AFTER_S_MAX = 600.0
+CHECK_S_MAX = 600.0
 DUMP_SILENCE_S_MAX = 1800.0
 _TIMEOUT_HINT = "; `timeout` in x-fairway.backup allows more"
 POLL_INTERVAL_S = 0.25
-OUTPUT_BYTES_MAX, CAUSE_CHARACTERS_MAX = 4096, 200
+OUTPUT_BYTES_MAX = 4096
+CAUSE_CHARACTERS_MAX = 200
 LOG_LINES_MAX = 20
 _ERROR = re.compile(r"\b(error|fatal)\b", re.IGNORECASE)
 
@@ -140,7 +143,8 @@ class Hooks:
     async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> list[str]:
         """Streams `feed` to the load command, and returns a recipe's notes for the operator. Time spent waiting for
         `feed` does not count against the timeout."""
-        stall_s, notes = hooks.timeout_ms / 1000 or math.inf, bytearray()
+        stall_s = hooks.timeout_ms / 1000 or math.inf
+        notes = bytearray()
 
         async def note(data: bytes) -> None:
             notes.extend(data[: OUTPUT_BYTES_MAX - len(notes)])
@@ -164,7 +168,10 @@ class Hooks:
     ) -> None:
         """Runs a hook, sending its standard output to `write`. `feed` writes its input; if that fails, the command
         is killed and never sees end-of-file."""
-        said, fed, sending, code = b"", feed is None, False, None
+        said = b""
+        fed = feed is None
+        sending = False
+        code = None
         failure: Exception | None = None
 
         async def send(data: bytes) -> None:

@@ -47,7 +47,8 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
     """Yields each service whose hooks apply to this volume, with its recipe's commands filled in."""
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(Draft(store, 0, str), volume):
-        name, mounts = service.spec.backup.volume, mounts_of(store, service, volume)
+        name = service.spec.backup.volume
+        mounts = mounts_of(store, service, volume)
         meant = [each for each in mounts if not name or each.source in (name, f"{name}.{slot}")]
         if service.spec.HasField("backup") and meant:
             mount = min(meant, key=lambda each: len(each.subpath))
@@ -69,16 +70,19 @@ def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
-    cluster, status = own_cluster(store), status_of(subject)
+    cluster = own_cluster(store)
+    status = status_of(subject)
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
-    labels.history, labels.manual = history_of(cluster), not status.run.scheduled
+    labels.history = history_of(cluster)
+    labels.manual = not status.run.scheduled
     labels.stamp_unix_ms, labels.behind = status.stamp_unix_ms, status.HasField("ahead")
     return labels
 
 
 def job_of(store: Store, volume: Volume) -> BackupJob:
     """Returns the job for a host that has yet to accept the run, without the secrets of its target."""
-    status, current = volume.backup_status, feature_level_of(store) >= RECOVERY_LEVEL
+    status = volume.backup_status
+    current = feature_level_of(store) >= RECOVERY_LEVEL
     job = BackupJob(run=status.run, volume_id=volume.meta.id, labels=labels_of(store, volume))
     job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
     if current:
@@ -87,7 +91,8 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
     job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
-    job.reread, job.read_back = verification.damaged, verification.unrepaired
+    job.reread = verification.damaged
+    job.read_back = verification.unrepaired
     if (allowed := backup_quota_bytes(store, tenant_of(volume))) is not None:
         job.bytes_max = allowed
     for service, hooks in hooks_of(store, volume):
@@ -140,7 +145,8 @@ def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, resta
     run = draft.edit(volume).backup_status.run
     run.node_id = node_id
     if run.staged and restarts > run.restarts:
-        run.restarts, run.restarted_unix_ms = restarts, draft.now_unix_ms
+        run.restarts = restarts
+        run.restarted_unix_ms = draft.now_unix_ms
         restart_users(draft, volume, f"volume {volume.meta.name} is restored")
 
 

@@ -47,7 +47,8 @@ def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None
     target = draft.edit(find_target(draft.store, name))
     set_access(identity, target, keys.own, keys.hosts)
     target.old_key_ids[:] = sorted({*target.old_key_ids, *keys.ids})
-    target.rekeyed_unix_ms, target.retention_problem = draft.now_unix_ms, ""
+    target.rekeyed_unix_ms = draft.now_unix_ms
+    target.retention_problem = ""
     for each in draft.store.table(BackupTarget):
         if each.policy.cron:
             draft.edit(each).status.due_unix_ms = draft.now_unix_ms

@@ -43,7 +43,8 @@ from spec.volumes.trash import in_trash
 
 RUNS_MAX = 256  # concurrent runs started by schedules
 RUNS_OF_SHARE_MAX = 32  # of those, for one tenant and target
-RETRY_MS_MIN, RETRY_MS_MAX = 120_000, 3_600_000
+RETRY_MS_MIN = 120_000
+RETRY_MS_MAX = 3_600_000
 STATE_AGE_MS_MAX = 600_000  # an older state is backed up again after a volume
 INCOMPLETE_MAX = 100
 CHANGING = "is being moved, converted or restored"
@@ -116,7 +117,8 @@ def _share_of(subject: Subject) -> tuple[str, str]:
 
 def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
     """Plans a subject that is due, or has no time yet. Returns whether a run begins."""
-    status, policy = status_of(subject), policy_of(subject)
+    status = status_of(subject)
+    policy = policy_of(subject)
     assert policy is not None
     if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
         status_of(draft.edit(subject)).due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
@@ -137,7 +139,10 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
 
 def _settle(status: BackupStatus, due_unix_ms: int) -> None:
     """Records in place that no backup is owed before that time."""
-    status.failure, status.failures, status.owed_since_unix_ms, status.due_unix_ms = "", 0, 0, due_unix_ms
+    status.failure = ""
+    status.failures = 0
+    status.owed_since_unix_ms = 0
+    status.due_unix_ms = due_unix_ms
 
 
 def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -> None:
@@ -145,15 +150,18 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
     if stored is None or status_of(stored).run.id != run_id:
         return
     subject = draft.edit(stored)
-    status, policy = status_of(subject), policy_of(subject)
+    status = status_of(subject)
+    policy = policy_of(subject)
     status.last.CopyFrom(status.run)
     status.ClearField("run")
     run = status.last
     run.result.CopyFrom(result)
     result = run.result
-    result.error, result.finished_unix_ms = result.error[:MESSAGE_CHARACTERS_MAX], draft.now_unix_ms
+    result.error = result.error[:MESSAGE_CHARACTERS_MAX]
+    result.finished_unix_ms = draft.now_unix_ms
     if result.HasField("snapshot"):
-        result.snapshot.target, result.snapshot.unix_ms = run.target, run.started_unix_ms
+        result.snapshot.target = run.target
+        result.snapshot.unix_ms = run.started_unix_ms
         result.snapshot.bytes, result.snapshot.files = result.bytes, result.files
         result.snapshot.manual = not run.scheduled
         del result.snapshot.images[:]
@@ -213,10 +221,12 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
 
 def _compare_size(volume: Volume, run: BackupRun) -> None:
     """Compares a new backup with the last one of full size. Changes both arguments in place."""
-    status, made = volume.backup_status, run.result.snapshot
+    status = volume.backup_status
+    made = run.result.snapshot
     before = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
     if not status.HasField("before_shrinking"):  # earlier versions did not note the size in the snapshot
-        before.bytes, before.files = status.good.bytes, status.good.files
+        before.bytes = status.good.bytes
+        before.files = status.good.files
     made.shrunk = not run.accept_size and before.target == made.target and has_shrunk(made, before)
     status.ClearField("before_shrinking")
     if made.shrunk:
@@ -248,7 +258,8 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
         refuse_in_rehearsal(draft.store, TARGET_WRITES)
     volumes = list(with_slots(draft.store, find_volume(draft.store, request.volume)))
     for volume in volumes if request.cancel else without_standbys(draft.store, volumes):
-        name, run = full_name(volume), volume.backup_status.run
+        name = full_name(volume)
+        run = volume.backup_status.run
         target = request.target or volume.backup.target
         if request.cancel and run.id:
             draft.edit(volume).backup_status.run.cancelled = True
@@ -286,7 +297,8 @@ def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedB
     if at.findings.problems:
         raise Refused("; ".join(map(str, at.findings.problems)))
     target = draft.edit(find_target(draft.store, request.policy.target))
-    status, reply = target.status, StartedBackups()
+    status = target.status
+    reply = StartedBackups()
     if request.stop:
         target.ClearField("policy")
         _settle(status, 0)

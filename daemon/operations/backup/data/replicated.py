@@ -50,7 +50,8 @@ def check_alone(store: Store, volume: Volume) -> None:
 
 def pass_on_debt(draft: Draft, standby: Volume, primary: Volume) -> None:
     """Makes the primary's volume due if the standby's still owes a dump, as after a failover during one."""
-    owed_since_unix_ms, status = standby.backup_status.owed_since_unix_ms, primary.backup_status
+    owed_since_unix_ms = standby.backup_status.owed_since_unix_ms
+    status = primary.backup_status
     if owed_since_unix_ms > max(status.good.snapshot.unix_ms, status.run.started_unix_ms):
         edited = draft.edit(primary).backup_status
         edited.due_unix_ms = min(edited.due_unix_ms, draft.now_unix_ms)

@@ -64,7 +64,8 @@ class Restorer:
             raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
 
     async def _restore(self, work: BackupContext) -> BackupResult:
-        run, volume = work.job.run, work.volume
+        run = work.job.run
+        volume = work.volume
         target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
         if run.staged:
             async with self.imports.beside(target) as path:
@@ -105,7 +106,8 @@ class Restorer:
         return result
 
     async def _staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
-        run, result = work.job.run, BackupResult()
+        run = work.job.run
+        result = BackupResult()
         await self._check_data_inside(work, path)
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
@@ -139,7 +141,8 @@ class Restorer:
     async def _check_data_inside(self, work: BackupContext, path: Path) -> None:
         """Raises StorageFailure if the volume is empty while the loading task has data in an anonymous one. That is
         then where the load would go, and only the volume's own data are set aside."""
-        run, task_ids = work.job.run, {task_id for task_id, hooks in work.hooked() if hooks.HasField("load")}
+        run = work.job.run
+        task_ids = {task_id for task_id, hooks in work.hooked() if hooks.HasField("load")}
         if not run.load or work.volume.backup_status.loading:
             return
         for other in [each for each in self.view.volumes if each.anonymous.task_id in task_ids]:
@@ -150,7 +153,8 @@ class Restorer:
 
     @contextlib.asynccontextmanager
     async def _stage(self, work: BackupContext) -> AsyncIterator[Stage]:
-        job, volume_id = work.job, work.volume.meta.id
+        job = work.job
+        volume_id = work.volume.meta.id
         stage = self.gate.stages[volume_id] = Stage(
             frozenset(filter(lambda key: _takes_part(job.run, job.hooks[key]), job.hooks))
         )
@@ -239,7 +243,8 @@ async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str
     snapshot = work.job.run.restore
     fresh = await trio.to_thread.run_sync(volume_import.make_beside, path)
     if files_id := snapshot.files_id if snapshot.kind == DUMP else snapshot.id:
-        tell, top = enter_phase(work.progress, "restoring"), f"/{fresh.name}/"
+        tell = enter_phase(work.progress, "restoring")
+        top = f"/{fresh.name}/"
         await work.repository.restore(
             files_id, fresh.parent, tell, [top + each for each in exclude], only and top + only
         )
@@ -263,14 +268,16 @@ async def _unpack_file_dump(work: BackupContext, fresh: Path) -> bool:
     names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
     if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where they belong
         return False
-    dump, subpath = await _download_dump(work, fresh), hooks.load.environment[SUBPATH]
+    dump = await _download_dump(work, fresh)
+    subpath = hooks.load.environment[SUBPATH]
     await trio.to_thread.run_sync(file_dumps.put_files, dump, fresh, subpath, names)
     return True
 
 
 async def _restore_as_files(work: BackupContext, path: Path) -> None:
     """Restores the backup as plain files; a dump becomes one file among the others."""
-    fresh, snapshot = await _unpack(work, path, []), work.job.run.restore
+    fresh = await _unpack(work, path, [])
+    snapshot = work.job.run.restore
     if snapshot.kind == DUMP:
         await trio.to_thread.run_sync(volume_import.add_file, await _download_dump(work, fresh), fresh)
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)

@@ -252,7 +252,8 @@ def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) 
 def _begin(
     draft: Draft, volume: Volume, snapshot: BackupSnapshot, request: RestoreVolumeRequest, nodes: Mapping[str, Node]
 ) -> BackupRun:
-    name, status = full_name(volume), volume.backup_status
+    name = full_name(volume)
+    status = volume.backup_status
     if _waits_for_service(draft.store, volume):
         status.ClearField("run")  # its host gives it up, and the schedule still owes it
     _check_restorable(volume, request.replace, nodes)
@@ -294,7 +295,8 @@ def _begin(
         raise Refused(f"volume {name} is on another host already", Kind.NOT_POSSIBLE)
     if not volume.node_id and (wanted is not None or not loads):
         bind(draft, volume, wanted or _host_for(draft, volume, nodes))
-    status.awaited, status.loading = empty and not (loads or run.path), empty and loads
+    status.awaited = empty and not (loads or run.path)
+    status.loading = empty and loads
     status.run.CopyFrom(run)
     if holder_of(draft, volume) is None:
         clear_holder(volume)
@@ -366,7 +368,8 @@ def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterat
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(draft, volume):
         task = Task(app=service.app, service=service.meta.name, service_id=service.meta.id, spec=service.spec)
-        task.meta.tenant, task.generation = service.meta.tenant, service.generation
+        task.meta.tenant = service.meta.tenant
+        task.generation = service.generation
         task.slot = int(slot) if slot.isdecimal() else 1
         for node, against in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
             if is_global(service.spec) and node.network.ordinal != task.slot:

@@ -74,7 +74,8 @@ async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed:
 
 def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
     """Selects the expired snapshots, or none while the last good backup is missing, has shrunk or is behind."""
-    status, policy = status_of(subject), policy_of(subject)
+    status = status_of(subject)
+    policy = policy_of(subject)
     series = [each for each in own if each.series == series_of(subject)]
     annotate(series, status)
     series = [each for each in series if not each.incomplete]
@@ -88,7 +89,8 @@ def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) 
 def _unused_images(kept: Sequence[BackupSnapshot]) -> list[str]:
     """Returns the ids of unused image snapshots, except those newer than every state: a new state may need them."""
     states = [each for each in kept if each.kind == STATE]
-    used, newest = {digest for each in states for digest in each.images}, max((s.unix_ms for s in states), default=0)
+    used = {digest for each in states for digest in each.images}
+    newest = max((s.unix_ms for s in states), default=0)
     return [each.id for each in kept if each.kind == IMAGE and each.unix_ms < newest and used.isdisjoint(each.images)]
 
 
@@ -112,7 +114,8 @@ def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequenc
     draft.edit(target).unpruned = True
     plan_recheck(draft, target)
     if (subject := find_subject(draft.store, subject_id)) is not None:
-        status, gone = status_of(draft.edit(subject)), {each.id[:ID_CHARACTERS] for each in removed}
+        status = status_of(draft.edit(subject))
+        gone = {each.id[:ID_CHARACTERS] for each in removed}
         status.removed = f"{format_backups(removed)} from {target.meta.name}"
         remember(status, [each for each in status.known if each.id not in gone], policy_of(subject))
         if status.failure:
@@ -152,7 +155,8 @@ def plan_outcome(draft: Draft, target_id: str, pruned: bool, problem: str) -> No
         return
     target = draft.edit(stored)
     if pruned:
-        target.unpruned, target.pruned_unix_ms = False, draft.now_unix_ms
+        target.unpruned = False
+        target.pruned_unix_ms = draft.now_unix_ms
         target.abandoned_bytes.clear()
     target.retention_failing_since_unix_ms = (target.retention_failing_since_unix_ms or draft.now_unix_ms) * bool(
         problem

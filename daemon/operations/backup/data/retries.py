@@ -21,7 +21,8 @@ from storage.restic.repository import Progress, Repository
 logger = logging.getLogger(__name__)
 
 LOCK_S_MAX = 2400.0  # restic finds a lock stale after 30 minutes
-PAUSE_S_MIN, PAUSE_S_MAX = 2.0, 60.0
+PAUSE_S_MIN = 2.0
+PAUSE_S_MAX = 60.0
 CANCELLED = "it was cancelled"
 FAILURES = (StorageFailure, OSError, Refused, RuntimeFailure, TaskFailure)
 
@@ -32,14 +33,18 @@ def enter_phase(progress: BackupProgress, phase: str) -> Progress:
     """Sets the phase, and returns a callback that reports its progress in bytes."""
 
     def tell(done_bytes: int, total_bytes: int) -> None:
-        progress.bytes, progress.total_bytes = done_bytes, total_bytes
+        progress.bytes = done_bytes
+        progress.total_bytes = total_bytes
 
-    progress.phase, progress.bytes, progress.total_bytes = phase, 0, 0
+    progress.phase = phase
+    progress.bytes = 0
+    progress.total_bytes = 0
     return tell
 
 
 async def retry_while_locked(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
-    until_s, backoff = trio.current_time() + LOCK_S_MAX, Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
+    until_s = trio.current_time() + LOCK_S_MAX
+    backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
     while True:
         try:
             return await attempt()

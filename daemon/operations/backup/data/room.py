@@ -31,10 +31,12 @@ from storage.trees import is_empty
 
 POLL_S = 0.1
 GROW_S_MAX = 1800.0  # ext4 is checked before it grows offline
-OFFLINE_TRIES_MAX, OFFLINE_PAUSE_S = 30, 2.0  # a transfer to a copy may still have the volume open
+OFFLINE_TRIES_MAX = 30  # a transfer to a copy may still have the volume open
+OFFLINE_PAUSE_S = 2.0
 RETRIES_MAX = 2
 # A server removes the file that did not fit, so the disk may never be seen full.
-SHORT_SHARE, SHORT_BYTES_MAX = 0.125, 128 << 20
+SHORT_SHARE = 0.125
+SHORT_BYTES_MAX = 128 << 20
 
 Stop = Callable[[], Awaitable[None]]
 
@@ -61,7 +63,8 @@ class RoomMaker:
 
     async def run(self, work: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
         """Runs a restore once it has room. `stop` stops the volume's tasks. Raises what both do, and StorageFailure."""
-        run, retries = work.job.run, 0
+        run = work.job.run
+        retries = 0
         async with self.serving.files(work.volume.meta.id) as path:
             need = await self._estimate(work, path)
         if obstacle := await self._provide(work, need, stop):
@@ -94,7 +97,8 @@ class RoomMaker:
     async def _provide(self, work: BackupContext, need: Need, stop: Stop) -> str:
         """Grows the volume if it has less than is wanted, or else evicts entries of the trash. Returns why it cannot
         have the least, or ""."""
-        free_bytes, volume = await self._free_bytes(work), self._volume(work)
+        free_bytes = await self._free_bytes(work)
+        volume = self._volume(work)
         obstacle = f"only {bytes_text(free_bytes)} are free: {what_is_full(volume)}"
         if need.wanted_bytes:  # or the old data would be evicted as soon as they are in the trash
             spare_bytes = VOLUME_FREE_SHARE_MIN * (volume.size_bytes + max(need.wanted_bytes - free_bytes, 0))

@@ -47,7 +47,8 @@ from spec.volumes.backups import IMAGE, STATE, describe_unreadable
 from storage.restic.process import ResticFailure, Write
 from storage.restic.repository import Repository
 
-STATE_FILE, IMAGE_FILE = "cluster.fairway-backup", "image.tar"
+STATE_FILE = "cluster.fairway-backup"
+IMAGE_FILE = "image.tar"
 _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 
@@ -69,7 +70,9 @@ class StateWriter:
         progress: BackupProgress,
     ) -> BackupResult:
         """Backs up the images and the state. If no host has an image, the run fails, but the state is still stored."""
-        labels, zone, lacking = deepcopy(labels), target.policy.time_zone, []
+        labels = deepcopy(labels)
+        zone = target.policy.time_zone
+        lacking = []
         mark_damaged(snapshots := await repository.snapshots(), target)
         whole = (each for each in snapshots if each.kind == IMAGE and not each.damaged)
         stored = {each.images[0] for each in whole if each.cluster_id == labels.cluster_id}
@@ -81,7 +84,8 @@ class StateWriter:
                     tell = enter_phase(progress, f"copying the image {name}")
                     await self.agent.ensure_fetched(digest, name, lambda _: None)
                     own = BackupSnapshot(kind=IMAGE, images=[digest])
-                    own.cluster_id, own.cluster_name = labels.cluster_id, labels.cluster_name
+                    own.cluster_id = labels.cluster_id
+                    own.cluster_name = labels.cluster_name
                     await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)
                 labels.images.append(digest)
             except (TaskFailure, RuntimeFailure):
@@ -94,7 +98,9 @@ class StateWriter:
         return result
 
     async def _state(self, password: str, write: Write) -> None:
-        voter, seal, buffer = self.voter, passphrase.new_seal(), io.BytesIO()
+        voter = self.voter
+        seal = passphrase.new_seal()
+        buffer = io.BytesIO()
         key = await trio.to_thread.run_sync(passphrase.sealing_key, password.encode(), seal)
         envelope = backup_envelope.Envelope(buffer, seal, key)
         made = backup_pieces(voter.member, voter.identity, self.archives, seal, key, clock.unix_ms())

@@ -101,7 +101,8 @@ class TargetMaintenance:
         self._written.add(name)
         try:
             async with self._checking[name]:
-                before, now = self._packs.get(name), await repository.packs()
+                before = self._packs.get(name)
+                now = await repository.packs()
                 if before is None or not before <= now:
                     await repository.check()
                 self._packs[name] = now
@@ -124,7 +125,9 @@ class TargetMaintenance:
                 await trio.sleep(COMMIT_RETRY_S)
 
     async def _verify(self, target: BackupTarget, all_data: bool = False, send: Send | None = None) -> None:
-        name, target_id, started_unix_ms = target.meta.name, target.meta.id, clock.unix_ms()
+        name = target.meta.name
+        target_id = target.meta.id
+        started_unix_ms = clock.unix_ms()
 
         async def stop_backups() -> None:
             self._locks.suspected.add(name)
@@ -132,7 +135,8 @@ class TargetMaintenance:
                 raise ResticFailure("a backup is still writing to it")
 
         try:
-            own, hosts = operator_access(self._voter.identity, target), self._repository(target)
+            own = operator_access(self._voter.identity, target)
+            hosts = self._repository(target)
             await self._locks.backups_ended(name, WAIT_S_MAX)  # so that they are verified too
             self._written.discard(name)
             verifier = Verifier(self._voter.store, target, self._open(own), hosts, own.password, stop_backups, send)
@@ -153,7 +157,8 @@ class TargetMaintenance:
         identity = self._voter.identity
         async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, name)
-            own, hosts = operator_access(identity, target), host_access(identity, target)
+            own = operator_access(identity, target)
+            hosts = host_access(identity, target)
             keys = await passwords.add_keys(self._open, own, hosts, password)
             await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
             self.note_changed(name, is_empty=False)
@@ -185,7 +190,8 @@ class TargetMaintenance:
         await self._commit(lambda draft: passwords.plan_keys_removed(draft, target))
 
     async def _retain(self, target: BackupTarget) -> None:
-        store, cluster_id = self._voter.store, self._voter.identity.cluster_id
+        store = self._voter.store
+        cluster_id = self._voter.identity.cluster_id
         if subjects := retention.due_at(store, target):
             done = await retention.forget_expired(self._repository(target), subjects, cluster_id, clock.unix_ms())
             await self._commit(lambda draft: retention.plan_retained(draft, target.meta.id, done))

@@ -60,7 +60,8 @@ def kept_host_password(identity: Identity, before: BackupTarget | None, access: 
 async def prepare(open_repository: OpenRepository, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
     """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
     repository is new. `kept`: see `kept_host_password`. Raises ResticFailure, OSError."""
-    own, initialised = open_repository(access), False
+    own = open_repository(access)
+    initialised = False
     await own.check_folder(initialised=False)
     try:
         repository_id = await own.identify()
@@ -69,7 +70,8 @@ async def prepare(open_repository: OpenRepository, access: BackupAccess, kept: s
             await own.initialise()
         except ResticFailure as error:
             raise ResticFailure(f"it can be neither opened ({unopened}) nor created ({error})") from None
-        repository_id, initialised = await own.identify(), True
+        repository_id = await own.identify()
+        initialised = True
     hosts = await derived_access(open_repository, access, repository_id, kept)
     if not hosts.key_id:
         try:
@@ -127,7 +129,8 @@ def plan_set(
     elif request.tenants:
         grant_target(draft.store, target, request.tenants)
     set_access(identity, target, request.access, hosts)
-    target.retention_problem, target.retention_failing_since_unix_ms = "", 0
+    target.retention_problem = ""
+    target.retention_failing_since_unix_ms = 0
     if before is not None and (is_empty or before.location != target.location):
         plan_due(draft, target.meta.id, SOON_MS)
         for volume in _backed_up_to(draft.store, target):

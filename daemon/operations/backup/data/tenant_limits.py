@@ -58,7 +58,8 @@ def check_duration(store: Store, volume: Volume, now_unix_ms: int) -> None:
 def check_room(store: Store, volume: Volume, target: BackupTarget, stored_bytes: int) -> None:
     """Raises Refused if the tenant's snapshots, of `stored_bytes`, and its failed backups have used up its quota."""
     tenant = tenant_of(volume)
-    allowed, abandoned = backup_quota_bytes(store, tenant), target.abandoned_bytes.get(tenant, 0)
+    allowed = backup_quota_bytes(store, tenant)
+    abandoned = target.abandoned_bytes.get(tenant, 0)
     if allowed is None or stored_bytes + abandoned < allowed:
         return
     left = f", and up to {bytes_text(abandoned)} from failed ones that the next clean-up frees" * bool(abandoned)
@@ -85,4 +86,5 @@ def plan_freeing(draft: Draft, target_id: str, tenant: str) -> None:
     target = draft.store.get(BackupTarget, target_id)
     if target is not None and tenant in target.abandoned_bytes:
         edited = draft.edit(target)
-        edited.unpruned, edited.pruned_unix_ms = True, 0
+        edited.unpruned = True
+        edited.pruned_unix_ms = 0

@@ -25,7 +25,9 @@ from storage.restic.repository import IDS_AT_ONCE_MAX, Repository
 SAMPLE_PERCENT = 5
 SAMPLE_FILES = 3  # of each backup
 PARTS = 100  # of the data, of which each scheduled verification reads one
-FAILURES_MAX, DAMAGED_MAX, SHOWN_MAX = 10, 5000, 10  # that are stored; of backups in one message
+FAILURES_MAX = 10  # that are stored
+DAMAGED_MAX = 5000  # that are stored
+SHOWN_MAX = 10  # backups in one message
 STATE_LABEL = "the cluster's state"
 
 
@@ -97,7 +99,8 @@ class Verifier:
             await self._report("repository", f"structure and {share} of the data are intact")
 
     async def _repair(self, cause: ResticFailure) -> None:
-        found, name = self.found, self.target.meta.name
+        found = self.found
+        name = self.target.meta.name
         try:
             await self.stop_backups()
             await self.hosts.unlock()
@@ -105,7 +108,8 @@ class Verifier:
         except ResticFailure as error:
             raise ResticFailure(f"its check has failed ({cause}), and it cannot be repaired now: {error}") from error
         self.repaired, self.packs = True, await self.hosts.packs()
-        snapshots, unreadable = await self.hosts.snapshots(), await self.hosts.unreadable_snapshots()
+        snapshots = await self.hosts.snapshots()
+        unreadable = await self.hosts.unreadable_snapshots()
         damaged = await _damaged(self.hosts, [each for each in snapshots if each.id not in unreadable])
         if not (damaged or corrupt or unreadable):
             try:
@@ -140,7 +144,8 @@ class Verifier:
     def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
         """Returns advice on the damaged `backups` of one volume or the state (oldest first). A new backup may repair
         them, so their removal is advised only after one, or if none can be made."""
-        name, newest = self.target.meta.name, backups[-1]
+        name = self.target.meta.name
+        newest = backups[-1]
         tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
         present = {(tenant_of(each), full_name(each)) for each in self.store.table(Volume) if not why_no_data(each)}
         is_whole = not newest.incomplete and newest.id[:ID_CHARACTERS] not in damaged_ids

@@ -51,14 +51,16 @@ def plan_verified(draft: Draft, target_id: str, found: BackupVerification, took_
     stored = draft.store.get(BackupTarget, target_id)
     if stored is None or feature_level_of(draft.store) < RECOVERY_LEVEL:
         return
-    before, verification = stored.verification, draft.edit(stored).verification
+    before = stored.verification
+    verification = draft.edit(stored).verification
     verification.CopyFrom(found)
     verification.unix_ms, verification.count = draft.now_unix_ms, before.count + scheduled
     verification.due_unix_ms = draft.now_unix_ms + max(INTERVAL_MS, REST_FACTOR * took_ms)
     newly = tuple({*found.damaged_ids} - {*before.damaged_ids})
     subjects: list[Subject] = [stored, *draft.store.table(Volume)] if newly else []
     for subject in subjects:
-        good, policy = status_of(subject).good.snapshot, policy_of(subject)
+        good = status_of(subject).good.snapshot
+        policy = policy_of(subject)
         lost = good.id.startswith(newly) or subject is stored  # the state also needs its images
         if lost and policy is not None and policy.cron and policy.target == stored.meta.name:
             status_of(draft.edit(subject)).due_unix_ms = draft.now_unix_ms

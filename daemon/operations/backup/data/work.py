@@ -30,7 +30,8 @@ class BackupContext:
         return sorted(found, key=lambda each: each.task.meta.id)
 
     def hooked(self) -> list[TaskHooks]:
-        tasks, hooks = (each.task for each in self.users()), self.job.hooks
+        tasks = (each.task for each in self.users())
+        hooks = self.job.hooks
         return [(each.meta.id, hooks[each.service_id]) for each in tasks if each.service_id in hooks]
 
     def excluded(self) -> list[str]:

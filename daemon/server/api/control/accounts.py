@@ -39,7 +39,8 @@ class ControlAccounts:
         return await call.commit(lambda draft: accounts.plan_revoke(draft, request, call.actor, key))
 
     async def get_caller(self, _request: api.GetCallerRequest, call: Call) -> api.GetCallerReply:
-        cluster, rights = cluster_of(unfiltered(await call.current_store())), call.access.rights
+        cluster = cluster_of(unfiltered(await call.current_store()))
+        rights = call.access.rights
         return api.GetCallerReply(
             actor=rights.actor,
             grants=rights.grants,

@@ -19,8 +19,10 @@ class ControlAlerts:
     """Runs on the leader."""
 
     async def list_alerts(self, request: alerts.ListAlertsRequest, call: Call) -> alerts.ListAlertsReply:
-        store, now_unix_ms = await call.current_store(), clock.unix_ms()
-        reply, size_bytes = alerts.ListAlertsReply(), 0
+        store = await call.current_store()
+        now_unix_ms = clock.unix_ms()
+        reply = alerts.ListAlertsReply()
+        size_bytes = 0
         for alert in sort_alerts(store.table(alerts.Alert)):
             if request.app in ("", alert.app) and (request.resolved or is_open(alert)):
                 reply.alerts.append(alert)

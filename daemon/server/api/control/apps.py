@@ -98,7 +98,8 @@ class ControlApps:
         reply = control.DeployAppReply(plan=changes, revision=revision)
         reply.plan.warnings.extend(warnings or ())
         reply.app.CopyFrom(call.store.get(objects.App, app.meta.id) or app)
-        reply.app.generation, reply.app.release = generation, app.release
+        reply.app.generation = generation
+        reply.app.release = app.release
         reply.urls.extend(urls_of(call.store, app))
         reply.unproven.extend(unproven_services(call.store, app, clock.unix_ms()))
         if app.release:

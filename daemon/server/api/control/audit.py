@@ -33,9 +33,11 @@ class ControlAudit:
 
     async def list_audit(self, request: audit.ListAuditRequest, call: Call, send: Send) -> None:
         _require_log(call.store)
-        index, revision = self._index, request.after_revision
+        index = self._index
+        revision = request.after_revision
         await index.catch_up()
-        last_revision, next_page_s = call.store.revision, trio.current_time()
+        last_revision = call.store.revision
+        next_page_s = trio.current_time()
         while True:
             added = index.added.next
             page = index.page(revision, partial(is_shown, call.store, call.access_now(), request))

@@ -23,7 +23,8 @@ class ControlBackup:
         """Streams all that was committed before the call."""
         await call.current_store()
         await call.audit()
-        seal, key = request.seal, request.sealing_key
+        seal = request.seal
+        key = request.sealing_key
         made = backup_pieces(call.member, call.identity, self._archives, seal, key, clock.unix_ms())
         async with contextlib.aclosing(made) as pieces:
             async for piece in pieces:

@@ -54,7 +54,8 @@ def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
 
 
 async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
-    reply, store = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True), call.store
+    reply = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True)
+    store = call.store
     while (other := drills.drill_of(store, volume)) is not None:
         if other.staged and other.restore.id == volume.backup_status.good.snapshot.id:
             break  # it shows all that a new one would

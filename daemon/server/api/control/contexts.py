@@ -37,7 +37,9 @@ class ControlContexts:
     async def get_context(self, request: contexts.GetContextRequest, call: Call) -> contexts.GetContextReply:
         if call.leader() is None:
             return contexts.GetContextReply()
-        store, peer, now_unix_ms = unfiltered(call.store), call.caller.peer, clock.unix_ms()
+        store = unfiltered(call.store)
+        peer = call.caller.peer
+        now_unix_ms = clock.unix_ms()
         reply = contexts.GetContextReply(
             has_leader=True, voter_addresses=voter_addresses(store), join_port=call.config.join.port
         )
@@ -69,7 +71,8 @@ class ControlContexts:
         except ValueError as error:
             raise Refused(f"cannot renew the certificate: {error}") from error
         store = unfiltered(await call.current_store())
-        cluster, now_unix_ms = cluster_of(store), clock.unix_ms()
+        cluster = cluster_of(store)
+        now_unix_ms = clock.unix_ms()
         if is_replacing_ca(cluster) and not _is_known(store, peer, key):  # the caller's certificate may be forged
             raise Refused("while the CA is being replaced, only keys on record get a certificate", Kind.NOT_POSSIBLE)
         if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is None:

@@ -180,7 +180,8 @@ class ControlDataBackups:
         if (request.name or request.snapshot) and (len(volumes) != 1 or not request.volume):
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
-        reply, listed = messages.StartedBackups(), dict[str, list[BackupSnapshot] | Refused]()
+        reply = messages.StartedBackups()
+        listed = dict[str, list[BackupSnapshot] | Refused]()
         unreadable: dict[str, list[str]] = {}  # ids of snapshots, by target
         for volume in volumes:
             try:
@@ -261,7 +262,8 @@ async def _to_restore(call: Call, named: str) -> list[Volume]:
     were removed or have joined, and after a scale-down until the tasks have stopped."""
     from daemon.operations.backup.data.restore_plan import is_undecided, waiting_volumes
 
-    store, until_s = await call.current_store(), trio.current_time() + DECISION_S_MAX
+    store = await call.current_store()
+    until_s = trio.current_time() + DECISION_S_MAX
     while True:
         nodes = store.table(Node).by_id()
         volumes = [*runs_plan.with_slots(store, _named(call, named))] if named else waiting_volumes(store)
@@ -307,7 +309,9 @@ def _of_volume(
     call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
 ) -> list[BackupSnapshot]:
     """Returns a volume's snapshots. Non-admins get none of another cluster, history or earlier same-named tenant."""
-    name, tenant, own_id = full_name(volume), tenant_of(volume), call.identity.cluster_id
+    name = full_name(volume)
+    tenant = tenant_of(volume)
+    own_id = call.identity.cluster_id
 
     def is_its(each: BackupSnapshot) -> bool:
         stem, _, slot = each.volume.rpartition(".")

@@ -18,7 +18,8 @@ class ControlDoctor:
     """Runs on any voter."""
 
     def __init__(self, own: DoctorAgent, of_services: ServiceFindings) -> None:
-        self._own, self._of_services = own, of_services
+        self._own = own
+        self._of_services = of_services
 
     async def doctor(self, request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
         return await ClusterCheck(call, self._own, self._of_services).ask(request.hosts_max)

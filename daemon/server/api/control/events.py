@@ -26,7 +26,8 @@ class ControlEvents:
         self._archive = archive
 
     async def list_events(self, request: ListEventsRequest, call: Call, send: Send) -> None:
-        archive, until_unix_ms = self._archive, request.until_unix_ms
+        archive = self._archive
+        until_unix_ms = request.until_unix_ms
         asked = EventFilter(app=request.app, since_unix_ms=request.since_unix_ms, until_unix_ms=until_unix_ms)
         await archive.catch_up()
         start: EventPosition | None = None
@@ -36,7 +37,8 @@ class ControlEvents:
             for _, event in reversed(newest):
                 await send(event)
         while request.since_unix_ms or request.follow:
-            changed, revision = archive.changed.next, archive.revision
+            changed = archive.changed.next
+            revision = archive.revision
             events, rest = await archive.read(events_of_caller(call.access_now(), asked), start, archive.READ_MAX)
             access = call.access_now()
             for place, event in events:

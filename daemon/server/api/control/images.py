@@ -68,7 +68,9 @@ class ControlImages:
 
     async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
         first: control.LoadImageRequest = await receive() or control.LoadImageRequest()
-        build, limiter, node_id = stated_build(call.store, first), self._pulls.limiter, call.identity.node_id
+        build = stated_build(call.store, first)
+        limiter = self._pulls.limiter
+        node_id = call.identity.node_id
         importer = importer_for(call.store, storing_importer(call.access, first.app), first.name, build)
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
@@ -106,7 +108,8 @@ class ControlImages:
 
     async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
         """Pulls an image and streams progress. A disconnect cancels the pull, unless another caller waits for it."""
-        progress, ended = Progress(), trio.Event()
+        progress = Progress()
+        ended = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_send_progress, progress, send, ended)
             image, present = await self._pulls.pull(
@@ -151,7 +154,8 @@ async def _receive_archive(
     first: control.LoadImageRequest, receive: Receive, file: IO[bytes], reservation: Reservation
 ) -> str:
     """Returns the name that the caller gives the image."""
-    name, size_bytes = "", 0
+    name = ""
+    size_bytes = 0
     message: control.LoadImageRequest | None = first
     while message is not None:
         name = name or message.name

@@ -66,8 +66,10 @@ class ControlMaintenance:
         store = Store()  # a copy: the leader goes on working between hosts
         store.take_over(unfiltered(call.store).tables(), (), call.store.revision)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
-        forecaster, consensus = Forecaster(store, nodes, clock.unix_ms()), voter_health(call.member.status())
-        found, cut_off = [], disconnected_hosts(store)
+        forecaster = Forecaster(store, nodes, clock.unix_ms())
+        consensus = voter_health(call.member.status())
+        found = []
+        cut_off = disconnected_hosts(store)
         spec = spec_for_cluster(spec, len(nodes))
         drains = may_reboot(spec) or not spec.no_drain
         for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):

@@ -44,7 +44,9 @@ class ControlObjects:
         form.settle(made)
         if isinstance(made, Webhook):
             made.confined = call.is_for_tenant
-        made.meta.id, made.meta.tenant, made.meta.format = new_id(), call.tenant, 1
+        made.meta.id = new_id()
+        made.meta.tenant = call.tenant
+        made.meta.format = 1
         seal_fields(call.identity, made)
         await call.commit(lambda draft: plan_create(draft, row, made))
         reply = control.CreateObjectReply()
@@ -77,7 +79,8 @@ def plan_create(draft: Draft, row: Stored, made: Any) -> None:
         service = lookup.find_service(store, made.service)
         if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):
             raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
-        made.service_id, made.app = service.meta.id, service.app
+        made.service_id = service.meta.id
+        made.app = service.app
         if made.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
             draft.require_feature_level(ACCESS_LEVEL)
             draft.create(made)

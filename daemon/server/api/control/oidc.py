@@ -28,7 +28,8 @@ class ControlOidc:
         self._web = web
 
     async def set_provider(self, request: api.SetProviderRequest, call: Call) -> api.ProviderView:
-        store, name = await call.current_store(), request.provider.meta.name
+        store = await call.current_store()
+        name = request.provider.meta.name
         before = plan.find_provider(store, name) if request.update else None
         request.provider.sealed_session_key = new_key()
         if before is None:
@@ -71,7 +72,8 @@ class ControlOidc:
     async def create_rule(self, request: api.CreateRuleRequest, call: Call) -> api.CreateRuleReply:
         rule = request.rule
         rule.meta.CopyFrom(objects.Meta(id=new_id(), name=rule.meta.name, format=1))
-        rule.repository, rule.grant.rule_id = rule.repository.lower(), ""
+        rule.repository = rule.repository.lower()
+        rule.grant.rule_id = ""
 
         def create(draft: Draft) -> list[str]:
             plan.plan_create_rule(draft, rule)

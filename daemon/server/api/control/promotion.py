@@ -23,7 +23,8 @@ class ControlPromotion:
             await call.commit(lambda draft: plan_promote(draft, request))
         answer = await _raft_status(call, find_node(call.store, request.node))
         store = await call.current_store()
-        node, voters = find_node(store, request.node), call.member.status().voters
+        node = find_node(store, request.node)
+        voters = call.member.status().voters
         controller = call.leading().voters
         if answer is not None and not answer.applied_revision:  # each attempt of the host begins with an empty log
             controller.send_log_again(node.meta.id)

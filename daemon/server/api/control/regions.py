@@ -45,13 +45,15 @@ class ControlRegions:
         return await call.commit(lambda draft: pairing.plan_invite(draft, request, call.actor))
 
     async def join_region(self, request: api.JoinRegionRequest, call: Call) -> api.RegionReply:
-        ticket, store = pairing.read_token(request.token), await call.current_store()
+        ticket = pairing.read_token(request.token)
+        store = await call.current_store()
         begun = store.table(Region).unique("cluster", ticket.cluster_id)
         if begun and begun.state == Region.STATE_PAIRING and tickets_of(call.identity, begun).ticket == ticket:
             reply = api.RegionReply(region=begun, own_name=cluster_of(store).region)
         else:
             reply = await self._begin(ticket, request.terms, call)
-        region_id, name = reply.region.meta.id, ticket.region
+        region_id = reply.region.meta.id
+        name = ticket.region
         await _wait(
             store, lambda: (store.get(Region, region_id) or Region()).state != Region.STATE_PAIRING, CONFIRM_S_MAX
         )
@@ -113,7 +115,8 @@ class ControlRegions:
         return await call.commit(plan)
 
     async def list_regions(self, _request: api.ListRegionsRequest, call: Call) -> api.ListRegionsReply:
-        store, rights = unfiltered(await call.current_store()), call.access.rights
+        store = unfiltered(await call.current_store())
+        rights = call.access.rights
         cluster = cluster_of(store)
         reply = api.ListRegionsReply(name=cluster.region, cluster_id=cluster.meta.id, now_unix_ms=clock.unix_ms())
         for region in sorted(store.table(Region), key=lambda each: each.meta.name):

@@ -32,7 +32,8 @@ class ControlReleases:
 
     async def compare_releases(self, request: releases.CompareReleasesRequest, call: Call) -> control.PlanAppReply:
         store = await call.current_store()
-        app, cipher = find_app(store, request.app), variable_cipher(store, call.identity)
+        app = find_app(store, request.app)
+        cipher = variable_cipher(store, call.identity)
         pair = (require_specs(find_release(store, app, number)) for number in (request.before, request.after))
         reply = release_changes(*map(cipher.opened, pair))
         if not call.is_deployer_of(app.meta.tenant, app.meta.name):
@@ -43,7 +44,8 @@ class ControlReleases:
         asked = Rollback(request.to_release, request.run_jobs, call.actor, request.newest_secrets)
 
         def plan(draft: Draft) -> tuple[control.PlanAppReply, objects.App]:
-            app, cipher = _find_app(draft.store, request.app, "rollback"), variable_cipher(draft.store, call.identity)
+            app = _find_app(draft.store, request.app, "rollback")
+            cipher = variable_cipher(draft.store, call.identity)
             if call.has_committed(request.request_id) or _is_taken_back(draft.store, app, request.failed_release):
                 warnings = find_release(draft.store, app).warnings
                 return control.PlanAppReply(services_skipped=_skipped(draft.store, app), warnings=warnings), app

@@ -33,7 +33,8 @@ class ControlRotation:
         return await call.commit(plan)
 
     async def get_rotation(self, request: GetRotationRequest, call: Call) -> GetRotationReply:
-        store, now_unix_ms = unfiltered(await call.current_store()), clock.unix_ms()
+        store = unfiltered(await call.current_store())
+        now_unix_ms = clock.unix_ms()
         rotation = cluster_of(store).rotation
         reply = GetRotationReply(
             rotation=rotation,

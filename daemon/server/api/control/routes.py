@@ -27,7 +27,8 @@ class ControlRoutes:
     """Runs on the leader."""
 
     async def list_routes(self, request: http.ListRoutesRequest, call: Call) -> http.ListRoutesReply:
-        store, host = await call.current_store(), request.test_host[:HOST_CHARACTERS_MAX]
+        store = await call.current_store()
+        host = request.test_host[:HOST_CHARACTERS_MAX]
         return http.ListRoutesReply(
             routes=list_routes(store, _names(call)), served_by_others=bool(host) and is_served_by_others(store, host)
         )
@@ -50,7 +51,8 @@ class ControlRoutes:
     async def read_traffic(self, request: http.ReadTrafficRequest, call: Call) -> http.ReadTrafficReply:
         if request.log_lines > LOG_LINES_MAX:
             raise Refused(f"at most {LOG_LINES_MAX} lines can be read")
-        reply, names = http.ReadTrafficReply(), _names(call)
+        reply = http.ReadTrafficReply()
+        names = _names(call)
         for_hosts = names.for_hosts(request)
         sums: dict[tuple[str, ...], http.RouteTraffic] = {}
         lines: list[tuple[str, str]] = []

@@ -17,14 +17,16 @@ from daemon.workloads.releases.listing import verdict_on
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
 
 WAIT_S_MAX = 5.0  # for each step
-POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 0.01, 0.2
+POLL_INTERVAL_S_MIN = 0.01
+POLL_INTERVAL_S_MAX = 0.2
 
 
 class ControlServing:
     """Runs on the leader."""
 
     async def check_serving(self, request: CheckServingRequest, call: Call) -> CheckServingReply:
-        store, leading = await call.current_store(), call.leading()
+        store = await call.current_store()
+        leading = call.leading()
         if request.release:
             app = lookup.find_app(store, request.app)
             await advance_release(call, app.meta.id, admit)

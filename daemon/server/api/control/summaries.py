@@ -43,7 +43,10 @@ class ControlSummaries:
     def __init__(
         self, tallies: Tallies, health: Callable[[], Awaitable[Health]], events: EventArchive, audit: AuditIndex
     ) -> None:
-        self._tallies, self._health, self._events, self._audit = tallies, health, events, audit
+        self._tallies = tallies
+        self._health = health
+        self._events = events
+        self._audit = audit
 
     async def list_summaries(self, query: Query, call: Call) -> SummaryPage:
         _check(call, [query])
@@ -63,10 +66,12 @@ class ControlSummaries:
             raise Refused(f"a watch needs the overview or a query, and takes at most {QUERIES_MAX} queries")
         _check(call, request.queries)
         await call.current_store()
-        sent, next_reply_s = _SentState(), 0.0
+        sent = _SentState()
+        next_reply_s = 0.0
         while True:
             began_s = trio.current_time()
-            revision, reply = call.store.revision, await self._poll(call, request, sent)
+            revision = call.store.revision
+            reply = await self._poll(call, request, sent)
             rest_s = REST_FACTOR * (trio.current_time() - began_s) if next_reply_s else 0.0
             if reply.ByteSize() or trio.current_time() >= next_reply_s:
                 reply.revision = revision
@@ -77,7 +82,8 @@ class ControlSummaries:
             await call.meter.pay(1 + len(request.queries))
 
     async def _poll(self, call: Call, request: summaries.WatchRequest, sent: _SentState) -> summaries.WatchReply:
-        reply, lists = summaries.WatchReply(), await self._lists(call)
+        reply = summaries.WatchReply()
+        lists = await self._lists(call)
         for position, query in enumerate(request.queries):
             if (change := sent.change(position, await self._page(call, lists, query))) is not None:
                 reply.pages.append(change)
@@ -103,7 +109,8 @@ class ControlSummaries:
         return await lists.page(query)
 
     async def _overview(self, call: Call, lists: ListBuilder) -> summaries.Overview:
-        overview, access = await overview_of(lists), call.access_now()
+        overview = await overview_of(lists)
+        access = call.access_now()
         await self._events.catch_up()
         wanted = EventFilter(since_unix_ms=clock.unix_ms() - CHANGES_AGE_MS, notable=True)
         found, rest = await newest_events(self._events, lists.store, access, wanted, CHANGES_MAX)
@@ -120,7 +127,8 @@ class _SentState:
         self.overview: summaries.Overview | None = None
 
     def change(self, position: int, page: SummaryPage) -> summaries.PageChange | None:
-        before, self._pages[position] = self._pages.get(position), page
+        before = self._pages.get(position)
+        self._pages[position] = page
         if page == before:
             return None
         known = {row.key: row for row in before.rows} if before is not None else {}

@@ -119,7 +119,8 @@ class ControlTaskAccess:
                 return
             for usage in answer.tasks:
                 task = tasks[usage.task_id]
-                usage.name, usage.node = f"{task.app}/{task.meta.name}", name
+                usage.name = f"{task.app}/{task.meta.name}"
+                usage.node = name
                 if call.caller.tenant == ALL_TENANTS:
                     usage.name = name_in_cluster(task)
                 reply.tasks.append(usage)
@@ -160,7 +161,8 @@ class ControlTaskAccess:
             raise Refused("the first message of a forwarded connection must contain its target")
         task = call.require_entry(_running_task(call.store, first.start.target))
         await call.audit(task)
-        first.start.task_id, first.start.address = task.meta.id, task.address
+        first.start.task_id = task.meta.id
+        first.start.address = task.address
 
         async def named(output: control.ForwardOutput) -> None:
             if output.HasField("connected"):

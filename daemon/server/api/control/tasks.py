@@ -63,7 +63,8 @@ class ControlTasks:
                 if reply != before:
                     known = before if request.changes_only else None
                     sent = deepcopy(reply) if known is None else changes_between(known, reply)
-                    before, sent.revision = reply, revision
+                    before = reply
+                    sent.revision = revision
                     fill_specs(sent.tasks)
                     await send(sent)
                 await trio.sleep(WATCH_INTERVAL_S_MIN)
@@ -81,7 +82,8 @@ class ControlTasks:
         first: host.ExecInput | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an exec must contain the command")
-        store, start = call.store, first.start
+        store = call.store
+        start = first.start
         task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
         start.task_id = call.require_entry(task, start.HasField("debug")).meta.id
         if start.HasField("debug"):

@@ -96,7 +96,8 @@ def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.Li
     page, more = _page(tasks, request.limit)
     fitting = sum(size <= PAGE_BYTES_MAX for size in accumulate(map(size_with_spec, page)))
     if request.limit and 0 < fitting < len(page):
-        page, more = page[:fitting], True
+        page = page[:fitting]
+        more = True
     return control.ListTasksReply(
         tasks=page,
         revision=store.revision,

@@ -37,8 +37,10 @@ class ControlVolumes:
         volume = await call.commit(lambda draft: plan_import(draft, first.start, call.tenant))
         await call.audit(volume)
         passed = messages.ImportVolumeRequest()
-        passed.start.app, passed.start.volume = volume.app, volume.meta.name
-        passed.start.volume_id, passed.start.replace = volume.meta.id, first.start.replace
+        passed.start.app = volume.app
+        passed.start.volume = volume.meta.name
+        passed.start.volume_id = volume.meta.id
+        passed.start.replace = first.start.replace
         passed.start.archive_bytes = first.start.archive_bytes
         reply: messages.ImportVolumeReply = await call.forward_to(
             volume.node_id, "ImportVolume", with_first(passed, receive)

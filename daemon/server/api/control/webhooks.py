@@ -59,7 +59,8 @@ async def _try(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksRe
     """Sends a test alert. Receivers that track state also get its resolution, or an incident would stay open."""
     now_unix_ms = clock.unix_ms()
     alert = Alert(state=Alert.STATE_FIRING, since_unix_ms=now_unix_ms, fired_unix_ms=now_unix_ms, app=webhook.only_app)
-    alert.meta.id, alert.meta.name = new_id(), "test"
+    alert.meta.id = new_id()
+    alert.meta.name = "test"
     alert.subject_kind, alert.subject, alert.group = "webhook", webhook.meta.name, alert.meta.id
     alert.reason = f"{call.actor} ran `fairway alert test`; nothing is wrong"
     answer = await deliver(call, webhook, Message(firing=[alert]))

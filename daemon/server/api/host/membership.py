@@ -83,7 +83,8 @@ class MembershipApi:
         return ReadClusterKeyReply(cluster_key=cluster_key_for(store, voter.identity))
 
     async def leave_cluster(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
-        node_id, voter = require_node(caller), require_voter(self._voter)
+        node_id = require_node(caller)
+        voter = require_voter(self._voter)
         voter.leading().sessions.require_no_copy(node_id)
         asked = control.RemoveNodeRequest(node=node_id, force=request.force)
         return leaving.LeaveReply(message=(await remove_node(voter, asked, caller.actor, leaves=True)).message)

@@ -22,7 +22,8 @@ class RevocationsApi:
         if len(request.revocations) > RETURNED_AT_ONCE_MAX:
             raise Refused(f"return at most {RETURNED_AT_ONCE_MAX} revocations at a time")
         voter = require_voter(self._voter)
-        writer, key = voter.leading().writer, revocation_key(voter.store, voter.identity)
+        writer = voter.leading().writer
+        key = revocation_key(voter.store, voter.identity)
         node = voter.store.get(objects.Node, require_node(caller))
         trusted = node is not None and node.role == objects.NODE_ROLE_VOTER
         actors = await writer.commit(

@@ -44,13 +44,15 @@ class TasksApi:
         if log_search.is_asked(request.search):
             await serve_search(self._searches, log, request, send)
             return
-        chunk, size_bytes = host.LogChunk(task_id=request.task_id, task_name=name), 0
+        chunk = host.LogChunk(task_id=request.task_id, task_name=name)
+        size_bytes = 0
         async for line in log:
             chunk.lines.append(line)
             size_bytes += len(line.text)
             if len(chunk.lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX or not log.more_at_hand:
                 await send(chunk)
-                chunk, size_bytes = host.LogChunk(task_id=request.task_id, task_name=name), 0
+                chunk = host.LogChunk(task_id=request.task_id, task_name=name)
+                size_bytes = 0
 
     async def _log(self, request: host.ReadLogRequest) -> LogLines:
         """Opens a task's log. A follower waits, as it often arrives before the container or even the task does."""

@@ -48,7 +48,8 @@ class VolumesApi:
         return await self._serving.write_copy(receive, require_node(caller))
 
     async def renew_claims(self, request: storage.RenewClaimsRequest, caller: Caller) -> storage.RenewClaimsReply:
-        voter, node_id = require_voter(self._voter), require_node(caller)
+        voter = require_voter(self._voter)
+        node_id = require_node(caller)
         voter.leading().leases.renew(node_id, request)  # a slow majority delays the answer, and must not end the claim
         await voter.current_store()
         return voter.leading().leases.renew(node_id, request)

@@ -58,7 +58,8 @@ class MissingImageController:
                     await self._ended.wait()
 
     def _start_due(self, nursery: trio.Nursery) -> float:
-        store, waits_s = self._voter.store, []
+        store = self._voter.store
+        waits_s = []
         wanted = wanted_images(store)
         self._queues = {importer: queue for importer, queue in self._queues.items() if importer in wanted}
         for importer, names in wanted.items():

@@ -35,7 +35,8 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[RemovedImage]:
     """Records since when each image is unused, and removes those unused for `keep_days` (0 turns that off). If hosts
     report full disks, it also removes the longest unused one: one per round, since only its removal shows how much
     that frees."""
-    store, now_unix_ms = draft.store, draft.now_unix_ms
+    store = draft.store
+    now_unix_ms = draft.now_unix_ms
     leaving = []
     images = list(store.table(objects.Image))
     free = {image.meta.id for image in unused_images(store)}
