@@ -414,7 +414,9 @@ class Cluster:
         self._has_alternatives = False
         for place, address in without_leader + failing:
             return place, _open(target, address)
-        message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
+        message = (
+            "; ".join(reasons[address] for address in places if address in reasons) or "the context has no address"
+        )
         if refused_by_tls:
             message = _blame_context(target, message)
         elif target.folder is not None:

@@ -20,8 +20,8 @@ class EditedFiles:
 
     def of(self, service: Service) -> Iterator[str]:
         """Yields the changed paths as written in the Compose file, or nothing if the app's project is not here."""
-        copied = (each for each in service.spec.container.mounts if each.kind == Mount.KIND_SHIPPED or each.no_copy)
-        deployed = {each.shipped.source: each.shipped.digest for each in copied if each.shipped.size_bytes}
+        copied = (mount for mount in service.spec.container.mounts if mount.kind == Mount.KIND_SHIPPED or mount.no_copy)
+        deployed = {mount.shipped.source: mount.shipped.digest for mount in copied if mount.shipped.size_bytes}
         if not deployed or (here := self._project) is None or here.spec.name != service.app:
             return
         with suppress(CannotPack, OSError):

@@ -120,7 +120,7 @@ def _add_control(root: Path, version: str, build: str, architecture: str, minors
         "minor_beyond": minors[-1] + 1,
     }
     _write(root / "DEBIAN/md5sums", _listing(root, "md5"))
-    _write(root / "DEBIAN/conffiles", "".join(f"/{each}\n" for each in COPIED.values() if each.startswith("etc/")))
+    _write(root / "DEBIAN/conffiles", "".join(f"/{place}\n" for place in COPIED.values() if place.startswith("etc/")))
     _write(root / "DEBIAN/control", (PACKAGING / "debian/control").read_text().format_map(facts))
     for script in ("preinst", "postinst", "prerm", "postrm"):
         _write(root / "DEBIAN" / script, (PACKAGING / "debian" / script).read_text())

@@ -49,8 +49,8 @@ def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Sig
     whole = whole_wheel(work)
     package = deb.build(work, whole, output)
     wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
-    for each in (package, wheels[0]):
-        deb.sign(each, arguments.sign)
+    for artifact in (package, wheels[0]):
+        deb.sign(artifact, arguments.sign)
     say("writing the SBOM and the checksums")
     sbom = package.with_suffix(".cdx.json")
     sums = output / "SHA256SUMS"

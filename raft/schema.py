@@ -300,7 +300,13 @@ KINDS: tuple[Kind, ...] = (
         secret=("sealed_url", "sealed_secret", "sealed_template", "sealed_headers", "sealed_password"),
         events=(CREATED, REMOVED),
     ),
-    Kind(Notice, "notices", Owner.ADMINS, indexes={"webhook": lambda each: (each.webhook_id,)}, level=MONITORING_LEVEL),
+    Kind(
+        Notice,
+        "notices",
+        Owner.ADMINS,
+        indexes={"webhook": lambda notice: (notice.webhook_id,)},
+        level=MONITORING_LEVEL,
+    ),
     Kind(
         Maintenance,
         "maintenances",

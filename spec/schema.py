@@ -90,8 +90,8 @@ def schema() -> dict[str, Any]:
     }
 
 
-def _named(each: Schema) -> Schema:
-    return {"type": ["object", "null"], "additionalProperties": each}
+def _named(value_schema: Schema) -> Schema:
+    return {"type": ["object", "null"], "additionalProperties": value_schema}
 
 
 def text() -> str:

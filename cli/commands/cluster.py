@@ -236,9 +236,9 @@ def status(options: argparse.Namespace) -> int:
 def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
     """Prints the problems whose alert does not fire: they are new, planned or ignored."""
     known = problems_if_known(cluster)
-    shown = {(each.subject_id, each.meta.name) for each in alerts}
+    shown = {(alert.subject_id, alert.meta.name) for alert in alerts}
     if known is not None and (
-        lines := summaries(each for each in known.problems if (each.subject_id, each.name) not in shown)
+        lines := summaries(problem for problem in known.problems if (problem.subject_id, problem.name) not in shown)
     ):
         print("\nProblems without an alert; `fairway why` explains them:", *lines, sep="\n  ")
 
@@ -260,7 +260,7 @@ def plain_status(
         **output.plain(reply),
         "nodes": [output.plain(view) for view in nodes],
         "host": output.plain(host) if host else None,
-        "alerts": [output.plain(each) for each in alerts],
+        "alerts": [output.plain(alert) for alert in alerts],
     }
 
 
@@ -298,7 +298,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     names = {node.meta.id: node.meta.name for node in reply.nodes}
     down = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
     total = humanize.plural(len(reply.nodes), "host")
-    voters = ", ".join(sorted(names.get(each, each) for each in reply.voters))
+    voters = ", ".join(sorted(names.get(node_id, node_id) for node_id in reply.voters))
     awaited = [
         node.meta.name
         for node in reply.nodes
@@ -368,7 +368,7 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
 
 def _print_outage(outage: control_pb2.Outage) -> None:
     rows = [("Running", ", ".join(outage.running_tasks) or "nothing")]
-    rows += [("Waiting", f"{each.name}: {escape_controls(each.reason)}") for each in outage.waiting_tasks]
+    rows += [("Waiting", f"{task.name}: {escape_controls(task.reason)}") for task in outage.waiting_tasks]
     if count := outage.needed_voter_count:
         some = f"{count} of " if count < len(outage.silent_voters) else ""
         rows.append(("To start", f"{some}{', '.join(outage.silent_voters)}, so that a majority of the voters answers"))

@@ -63,9 +63,9 @@ def _format_releases(cluster: Cluster, service: objects_pb2.Service) -> str:
         return ""
     return ", ".join(
         str(number)
-        for each in listing.services
-        if each.service == service.meta.name
-        for number in each.numbers
+        for entry in listing.services
+        if entry.service == service.meta.name
+        for number in entry.numbers
         if number
     )
 

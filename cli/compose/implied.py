@@ -118,7 +118,7 @@ def resolved(service: Node, name: str, variables: Mapping[str, str], findings: F
     files = service.get("env_file")
     if files is not None:
         own = service.entries("environment")
-        known = {key: str(each.value) for key, each in own.items() if each.value is not None}
+        known = {key: str(node.value) for key, node in own.items() if node.value is not None}
         found = {}
         for index, file in enumerate(files.value):
             below = {key: str(node.value) for key, node in found.items()}

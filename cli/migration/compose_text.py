@@ -33,7 +33,9 @@ def text_of(app: App) -> str:
     yaml = YAML()
     yaml.width = 4096  # a string is not folded
     yaml.indent(mapping=2, sequence=4, offset=2)
-    yaml.representer.add_representer(type(None), lambda each, _: each.represent_scalar("tag:yaml.org,2002:null", ""))
+    yaml.representer.add_representer(
+        type(None), lambda dumper, _: dumper.represent_scalar("tag:yaml.org,2002:null", "")
+    )
     output = io.StringIO()
     yaml.dump(root, output)
     return re.sub(r"^ *#? *\n(?= *#? *\n)", "", re.sub(r"^ *# *$", "", output.getvalue(), flags=re.M), flags=re.M)

@@ -137,7 +137,7 @@ class _MountResolver:
         self._result = ResolvedMounts()
 
     def settled(self) -> ResolvedMounts:
-        choices = {id(each): self._choose(each) for each in self._mounts}
+        choices = {id(mount): self._choose(mount) for mount in self._mounts}
         self._inner = self._find_inner(choices)
         problems = []
         services = defaultdict[str, list[str]](list)  # grouped by the description of their mount

@@ -76,7 +76,7 @@ def find_account(store: Store, text: str, *, any_operator: bool = False) -> Acco
     is_first = name == FIRST_OPERATOR and kind in ("", "operator") and account is None
     if is_first or (any_operator and kind == "operator" and is_operator_name(name)):
         return _unrecorded_operator(store, name)
-    near = did_you_mean(text[:64], (each.meta.name for each in table))
+    near = did_you_mean(text[:64], (account.meta.name for account in table))
     raise Refused(f"there is no account {text[:64]!r}{near}; `fairway auth ls` lists them", Kind.NOT_FOUND)
 
 
@@ -91,8 +91,8 @@ def old_secrets_of(store: Store, token: Account) -> list[Account]:
     """Returns the accounts that hold the token's secrets from before its renewals (token_renewal.py)."""
     if token.kind != Account.KIND_TOKEN:
         return []
-    found = (each for each in store.table(Account) if each.old_secret.successor_id == token.meta.id)
-    return sorted(found, key=lambda each: each.meta.name)
+    found = (account for account in store.table(Account) if account.old_secret.successor_id == token.meta.id)
+    return sorted(found, key=lambda account: account.meta.name)
 
 
 def require_newest_secret(account: Account) -> None:
@@ -110,7 +110,7 @@ def new_account(name: str, kind: Account.Kind.ValueType, grants: Iterable[Grant]
 
 def check_account_limit(store: Store, kind: Account.Kind.ValueType) -> None:
     if (
-        sum(each.kind == kind and not each.HasField("old_secret") for each in store.table(Account))
+        sum(account.kind == kind and not account.HasField("old_secret") for account in store.table(Account))
         >= ACCOUNTS_PER_KIND_MAX
     ):
         raise Refused(
@@ -158,12 +158,12 @@ def _check_limits(store: Store, grant: Grant) -> None:
 def settled_grant(store: Store, asked: Grant) -> Grant:
     """Returns the grant that an admin asks for, as it is stored. Raises Refused."""
     try:
-        domains = dict.fromkeys(parse_domain(each[:256]) for each in asked.domains)
+        domains = dict.fromkeys(parse_domain(domain[:256]) for domain in asked.domains)
     except ValueError as error:
         raise Refused(str(error)) from None
     uses = (
-        f"image/{valid_reference(each.removeprefix('image/'))}" if each.startswith("image/") else each
-        for each in asked.uses
+        f"image/{valid_reference(used.removeprefix('image/'))}" if used.startswith("image/") else used
+        for used in asked.uses
     )
     grant = Grant(role=asked.role, tenant=asked.tenant, app=asked.app, uses=dict.fromkeys(uses), domains=domains)
     grant.previews = asked.previews
@@ -190,7 +190,7 @@ def plan_create(
             f"{request.name[:64]!r} cannot be the name of an account: use at most 63 lower-case letters, digits, "
             "'.', '_' and '-', with a letter or digit at both ends"
         )
-    if not all(0 <= each <= VALID_MS_MAX for each in (request.valid_ms, request.invitation_valid_ms)):
+    if not all(0 <= duration_ms <= VALID_MS_MAX for duration_ms in (request.valid_ms, request.invitation_valid_ms)):
         raise Refused("an account or invitation can be valid for ten years at most")
     grant = settled_grant(store, request.grant)
     check_grant(store, grant)
@@ -214,7 +214,7 @@ def issue_secret(store: Store, account: Account, actor: str, addresses: Sequence
     """Gives a new user or token its secret, and returns the text of the invitation or token."""
     ticket = cluster_ticket(store, addresses)
     if account.kind == Account.KIND_TOKEN:
-        account.addresses[:] = [each.SerializeToString() for each in addresses]
+        account.addresses[:] = [address.SerializeToString() for address in addresses]
     ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
     account.secret_sha256 = tickets.digest(ticket.secret)
     account.created_by = actor
@@ -282,7 +282,7 @@ def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.Acco
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)
     require_newest_secret(account)
-    same = next((each for each in account.grants if _scope(each) == _scope(grant)), None)
+    same = next((existing for existing in account.grants if _scope(existing) == _scope(grant)), None)
     warnings = []
     if request.remove:
         _remove_grant(account, same, grant)
@@ -317,7 +317,10 @@ def _add_grant(store: Store, account: Account, same: Grant | None, grant: Grant)
 def _remove_grant(account: Account, same: Grant | None, grant: Grant) -> None:
     where = scope_text(grant.tenant[:64], grant.app[:64])
     if same is None or grant.role not in (0, same.role):
-        by_rule = any(each.rule_id and (each.tenant, each.app) == (grant.tenant, grant.app) for each in account.grants)
+        by_rule = any(
+            existing.rule_id and (existing.tenant, existing.app) == (grant.tenant, grant.app)
+            for existing in account.grants
+        )
         hint = "an OIDC rule gives it one" if by_rule else f"see `fairway auth show {account.meta.name}`"
         raise Refused(f"no admin has given {actor_of(account)} such a grant in {where}; {hint}", Kind.NOT_FOUND)
     if missing := [use for use in grant.uses if use not in same.uses]:
@@ -358,15 +361,17 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context add-admin`")
-    others = (each for each in store.table(Account) if each not in (before, *old_secrets))
-    made = [each for each in others if is_by(each, actor_of(account))]
+    others = (account for account in store.table(Account) if account not in (before, *old_secrets))
+    made = [other for other in others if is_by(other, actor_of(account))]
     if usable := [
-        each.meta.name for each in made if state_of(each, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
+        account.meta.name for account in made if state_of(account, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
     ]:
         names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
-    operators = (each for each in store.table(Account) if each.kind == account.kind == Account.KIND_OPERATOR)
-    if active := sorted(each.meta.name for each in operators if each != before and not each.revoked_unix_ms):
+    operators = (other for other in store.table(Account) if other.kind == account.kind == Account.KIND_OPERATOR)
+    if active := sorted(
+        operator.meta.name for operator in operators if operator != before and not operator.revoked_unix_ms
+    ):
         names = names_text(active, "admins", NAMES_SHOWN_MAX)
         reply.warnings.append(f"root on a voter also created {names}; check that the same person does not hold them")
     reply.warnings.extend(leftover_warnings(store, actor_of(account), draft.now_unix_ms))
@@ -376,15 +381,15 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
 def plan_prune(draft: Draft) -> None:
     """Deletes accounts that ended long ago, and revocations of accounts that have expired in every backup too."""
     old: list[Account | Revocation] = [
-        each for each in draft.store.table(Account) if _is_prunable(each, draft.now_unix_ms)
+        account for account in draft.store.table(Account) if _is_prunable(account, draft.now_unix_ms)
     ]
     old += [
-        each
-        for each in draft.store.table(Revocation)
-        if 0 < each.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
+        revocation
+        for revocation in draft.store.table(Revocation)
+        if 0 < revocation.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
     ]
-    for each in old[:PRUNE_BATCH_MAX]:
-        draft.delete(each)
+    for account in old[:PRUNE_BATCH_MAX]:
+        draft.delete(account)
 
 
 def _is_prunable(account: Account, now_unix_ms: int) -> bool:

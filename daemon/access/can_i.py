@@ -80,12 +80,12 @@ def _check_within_tenant(store: Store, access: Access, named: str) -> str:
     found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
     first = named.partition("/")[0]
     app = app_of(found[0]) if found else "" if first in SHARED_KINDS else first
-    if all(may_use(access, each) for each in found) if found else rights.has(verb, tenant, app):
+    if all(may_use(access, stored_object) for stored_object in found) if found else rights.has(verb, tenant, app):
         covering = [grant for grant in grants if covers_app(grant.app, app)]
         if verb is Verb.VIEW or not covering or not all(map(limits_text, covering)):
             return ""
         stored = store.table(objects.App).unique("name", (tenant, app))
-        if verb is not Verb.EXEC and stored and not stored.lifetime_ms and all(each.previews for each in covering):
+        if verb is not Verb.EXEC and stored and not stored.lifetime_ms and all(grant.previews for grant in covering):
             raise Refused(f"{rights.actor} may change only previews, and app {app} is not one", Kind.DENIED)
         return " or ".join(map(limits_text, covering))
     raise rights.refusal(verb, tenant, "" if app_name_problem(app) else app)
@@ -103,7 +103,7 @@ def _check_entry(store: Store, access: Access, named: str) -> None:
 
 def _find(view: Store, named: str) -> Sequence[Any]:
     kind, _, name = named.partition("/")
-    if files := [each for each in view.table(objects.TaskFile) if use_name(each) == named]:
+    if files := [file for file in view.table(objects.TaskFile) if use_name(file) == named]:
         return files
     with contextlib.suppress(Refused):
         return [lookup.find_volume(view, name) if kind == "volume" else lookup.find_app(view, named)]

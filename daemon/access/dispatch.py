@@ -38,8 +38,8 @@ def dispatched(
     limits = Limits()
     gate = BusyGate(voter)
     return {
-        each.python_name: partial(_serve, voter, limits, gate, each, handlers[each.python_name], around)
-        for each in methods
+        method.python_name: partial(_serve, voter, limits, gate, method, handlers[method.python_name], around)
+        for method in methods
     }
 
 
@@ -72,7 +72,7 @@ async def _serve(
         if method.rule.level and call.handler is None:  # another region has a level of its own
             require_level(await call.current_store(), method.rule.level, method.rule.feature)
         try:
-            reply = await (call.handler or handler)(request, call, *(partial(_send, call, each) for each in send))
+            reply = await (call.handler or handler)(request, call, *(partial(_send, call, sender) for sender in send))
         except Refused as refused:
             rights = access.rights
             verb = access.verb

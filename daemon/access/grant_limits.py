@@ -35,9 +35,11 @@ def check_grant_limits(store: Store, access: Access, tenant: str, changes: Seque
     for change in changes:
         by_app.setdefault(app_of(change.after or change.before), []).append(change)
     for app, its in by_app.items():
-        grants = [each for each in rights.with_verb(access.verb) if each.tenant == tenant and covers_app(each.app, app)]
+        grants = [
+            grant for grant in rights.with_verb(access.verb) if grant.tenant == tenant and covers_app(grant.app, app)
+        ]
         changed = _ChangedApp(store, access, tenant, app, its)
-        if (problems := [next(changed.problems(each), "") for each in grants]) and all(problems):
+        if (problems := [next(changed.problems(grant), "") for grant in grants]) and all(problems):
             raise Refused(f"{rights.actor} {problems[0]}", Kind.DENIED)
 
 
@@ -48,9 +50,13 @@ class _ChangedApp:
         self._tenant = tenant
         self._app = app
         self._changes = changes
-        self._before = [each for each in store.table(objects.Service).by("app", (tenant, app)) if not each.removing]
-        after = {each.meta.id: each for each in self._before} | {each.id: each.after for each in changes}
-        self._after = [each for each in after.values() if isinstance(each, objects.Service) and not each.removing]
+        self._before = [
+            service for service in store.table(objects.Service).by("app", (tenant, app)) if not service.removing
+        ]
+        after = {service.meta.id: service for service in self._before} | {change.id: change.after for change in changes}
+        self._after = [
+            service for service in after.values() if isinstance(service, objects.Service) and not service.removing
+        ]
 
     def problems(self, grant: Grant) -> Iterator[str]:
         if grant.previews:
@@ -64,8 +70,8 @@ class _ChangedApp:
 
     def _of_lifetime(self) -> Iterator[str]:
         stored = self._store.table(objects.App).unique("name", (self._tenant, self._app))
-        app = stored or next((each.after for each in self._changes if isinstance(each.after, objects.App)), None)
-        if app is None and all(isinstance(each.after or each.before, objects.Image) for each in self._changes):
+        app = stored or next((change.after for change in self._changes if isinstance(change.after, objects.App)), None)
+        if app is None and all(isinstance(change.after or change.before, objects.Image) for change in self._changes):
             return  # images arrive before the first deploy
         if app is None or not app.lifetime_ms:
             advice = "; deploy it with --expires" if stored is None else ""
@@ -74,10 +80,10 @@ class _ChangedApp:
     def _of_images(self, grant: Grant) -> Iterator[str]:
         scopes = app_scopes(self._store, self._tenant, self._app)
         table = self._store.table(objects.Image)
-        known = {digest for each in self._before for digest in digests_of(each)}
-        for digest in sorted({digest for each in self._after for digest in digests_of(each)} - known):
-            images = [each for each in table.by("manifest", digest) if scope_of(each) in scopes]
-            if images and not any(allows_image(grant, each) for each in images):
+        known = {digest for service in self._before for digest in digests_of(service)}
+        for digest in sorted({digest for service in self._after for digest in digests_of(service)} - known):
+            images = [image for image in table.by("manifest", digest) if scope_of(image) in scopes]
+            if images and not any(allows_image(grant, image) for image in images):
                 name = images[0].meta.name
                 yield (
                     f"may not use image {name}, which is neither the preview's own nor from a registry; "
@@ -115,12 +121,17 @@ class _ChangedApp:
         if not isinstance(stored, objects.TaskFile):
             return False
         versions = self._store.table(objects.TaskFile).by("name", (self._tenant, stored.kind, stored.meta.name))
-        return bool(versions) and max(versions, key=lambda each: each.version).app == self._app
+        return bool(versions) and max(versions, key=lambda version: version.version).app == self._app
 
 
 def _task_count(services: Sequence[objects.Service]) -> int:
-    return sum(tasks_max(each.spec) for each in services)
+    return sum(tasks_max(service.spec) for service in services)
 
 
 def _matches(services: Sequence[objects.Service]) -> set[tuple[str, object]]:
-    return {(host, match_of(route)) for each in services for route in each.spec.http.routes for host in hosts_of(route)}
+    return {
+        (host, match_of(route))
+        for service in services
+        for route in service.spec.http.routes
+        for host in hosts_of(route)
+    }

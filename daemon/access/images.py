@@ -65,7 +65,7 @@ def is_hidden(access: Access, stored: Any) -> bool:
 def needs_admin(change: Change) -> bool:
     stored = change.before or change.after
     if isinstance(stored, objects.Registry):
-        before, after = (each or objects.Registry() for each in (change.before, change.after))
+        before, after = (registry or objects.Registry() for registry in (change.before, change.after))
         return admin_settings(before) != admin_settings(after)  # type: ignore[arg-type]
     return isinstance(stored, objects.Image) and scope_of(stored) == SHARED and is_project_files(stored.meta.name)
 

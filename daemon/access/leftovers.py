@@ -36,16 +36,16 @@ def is_by(stored: Any, actor: str) -> bool:
 
 def leftover_warnings(store: Store, actor: str, now_unix_ms: int) -> Iterator[str]:
     for kind, (noun, command) in COMMANDS.items():
-        active = [each for each in store.table(kind) if kind is not JoinToken or is_usable(each, now_unix_ms)]
-        own = sorted((each for each in active if is_by(each, actor)), key=lambda each: each.meta.name)
-        for each in own[:LINES_MAX]:
-            name = each.meta.id if kind is JoinToken else each.meta.name
+        active = [stored for stored in store.table(kind) if kind is not JoinToken or is_usable(stored, now_unix_ms)]
+        own = sorted((stored for stored in active if is_by(stored, actor)), key=lambda stored: stored.meta.name)
+        for stored in own[:LINES_MAX]:
+            name = stored.meta.id if kind is JoinToken else stored.meta.name
             advice = f"`fairway {command} {shlex.quote(name)}` ends it"
             yield f"{actor} created the {noun} {name}, which stays; " + (
-                advice_on(each, advice) if kind is Webhook and each.confined else advice
+                advice_on(stored, advice) if kind is Webhook and stored.confined else advice
             )
         listing = f"`fairway {command.rpartition(' ')[0]} ls`"
         if len(own) > LINES_MAX:
             yield f"{actor} created {plural(len(own) - LINES_MAX, f'more {noun}')}; see {listing}"
-        if unknown := sum(not each.created_by for each in active):
+        if unknown := sum(not stored.created_by for stored in active):
             yield f"the cluster does not know who created {plural(unknown, noun)}; check {listing}"

@@ -69,7 +69,7 @@ class BusyGate:
         if self._light.paid_until_s >= now_s:
             return False
         if share not in self._of_shares:
-            self._of_shares = {key: each for key, each in self._of_shares.items() if not each.is_idle}
+            self._of_shares = {key: bucket for key, bucket in self._of_shares.items() if not bucket.is_idle}
         own = self._of_shares.setdefault(share, LeakyBucket(LIGHT_BURST_S))
         if own.paid_until_s >= now_s:
             return False

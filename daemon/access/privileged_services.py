@@ -44,7 +44,7 @@ Requirement = tuple[HostAccess, Requester]
 
 def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Change]) -> None:
     """Checks a limited caller's changes in one tenant; scaling, restarting and removing pass. Raises Refused."""
-    services = [(each.before, each.after) for each in changes if isinstance(each.after, objects.Service)]
+    services = [(change.before, change.after) for change in changes if isinstance(change.after, objects.Service)]
     apps: dict[str, dict[str, objects.ServiceSpec]] = {}
     for _, after in services:
         asker = _asker(after)
@@ -79,13 +79,13 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
     asker = replace(Requester.of(task), scope=DELEGATED_SCOPE)
     tasks = store.table(objects.Task).by("app", (asker.tenant, asker.app))
     owner = store.get(objects.Task, task.shares_with)
-    beside = [each for each in tasks if each.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
-    specs = {each.service: spec_of(each) for each in filter(None, (*beside, owner, task))}
+    beside = [other for other in tasks if other.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
+    specs = {other.service: spec_of(other) for other in filter(None, (*beside, owner, task))}
     powers = list(_requirements(store, asker, spec_of(task), specs))
     if (
         debug
         and not spec_of(task).container.privileged
-        and any(each.container.host_processes for each in specs.values())
+        and any(spec.container.host_processes for spec in specs.values())
     ):
         powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
     node = store.get(objects.Node, task.node_id) or objects.Node()
@@ -103,15 +103,19 @@ def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
     for name in sorted(tenant.meta.name for tenant in store.table(objects.Tenant)):
         if name in strictness or given.isdisjoint(("", name)):
             continue
-        services = [each for each in store.table(objects.Service) if each.meta.tenant == name and not each.removing]
+        services = [
+            service for service in store.table(objects.Service) if service.meta.tenant == name and not service.removing
+        ]
         found.append(
             f"tenant {name} is strict from now on: capabilities, unconfined profiles, log receivers on hosts and "
             "floating addresses need a permission, and new tasks get Fairway's AppArmor profile"
         )
-        if blocked := [each for each in services if _needs_permission(store, each)]:
+        if blocked := [service for service in services if _needs_permission(store, service)]:
             found.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
         if closed := [
-            each for each in services if _missing_permissions(store, each, deployed_specs(store, _asker(each)))
+            service
+            for service in services
+            if _missing_permissions(store, service, deployed_specs(store, _asker(service)))
         ]:
             found.append(
                 f"only admins of the cluster can change or enter {_names(closed)}, which may use more of the host than "
@@ -186,7 +190,7 @@ def _addresses(store: Store, before: objects.Service | None, after: objects.Serv
         return []
     had = before.spec.floating_addresses if before is not None else ()
     asker = _asker(after)
-    asked = [HostAccess(ADDRESS, each) for each in after.spec.floating_addresses if each not in had]
+    asked = [HostAccess(ADDRESS, address) for address in after.spec.floating_addresses if address not in had]
     return [(ask, asker) for ask in denied_on_node(objects.Node(), asked, asker, permissions_of(store))]
 
 

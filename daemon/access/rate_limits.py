@@ -172,7 +172,9 @@ class Limits:
 
     def _sweep(self) -> None:
         if len(self._budgets) >= self._sweep_at:
-            self._budgets = {key: each for key, each in self._budgets.items() if each.users or not each.bucket.is_idle}
+            self._budgets = {
+                key: budget for key, budget in self._budgets.items() if budget.users or not budget.bucket.is_idle
+            }
             self._sweep_at = max(2 * len(self._budgets), BUDGETS_KEPT_MIN)
 
 

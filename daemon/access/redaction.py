@@ -94,7 +94,9 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
         cluster.ClearField("rebalancing")
         del cluster.permissions[:]
         cluster.permissions.extend(
-            each for each in stored.permissions if rights.has_within(Verb.VIEW, each.tenant or DEFAULT_TENANT)
+            permission
+            for permission in stored.permissions
+            if rights.has_within(Verb.VIEW, permission.tenant or DEFAULT_TENANT)
         )
         return cluster
     if isinstance(stored, objects.Node):
@@ -105,8 +107,10 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
             node.description.storage.ClearField("unused")
         if not rights.has_within(Verb.VIEW, DEFAULT_TENANT):  # they count for no isolated tenant
             node.description.permissions.Clear()
-        node.closed_to[:] = [each for each in stored.closed_to if rights.has_within(Verb.VIEW, each)]
-        node.reserved_for[:] = [each if rights.has_within(Verb.VIEW, each) else HIDDEN for each in stored.reserved_for]
+        node.closed_to[:] = [tenant for tenant in stored.closed_to if rights.has_within(Verb.VIEW, tenant)]
+        node.reserved_for[:] = [
+            tenant if rights.has_within(Verb.VIEW, tenant) else HIDDEN for tenant in stored.reserved_for
+        ]
         return node
     return stored
 
@@ -120,8 +124,8 @@ def _hide(message: Any) -> None:
         elif field.full_name in PATHS and "?" in value:
             setattr(message, field.name, f"{without_query(value)}?{HIDDEN}")
         elif field.message_type is not None and _has_values(field.message_type):
-            for each in value.values() if is_map(field) else value if field.is_repeated else [value]:
-                _hide(each)
+            for entry in value.values() if is_map(field) else value if field.is_repeated else [value]:
+                _hide(entry)
 
 
 def _hide_arguments(arguments: Any) -> None:

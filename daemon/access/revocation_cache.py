@@ -33,7 +33,7 @@ class RevocationCache:
     def __init__(self, state_folder: Path, cluster_id: str, view: HostView) -> None:
         self._path = state_folder / "revocations" / f"{cluster_id}.pb"
         self._view = view
-        self._known = {each.meta.id: each for each in self._load()}
+        self._known = {revocation.meta.id: revocation for revocation in self._load()}
         self._unsaved = False
         self._seen = (-1, -1)
         self._changed = trio.Event()
@@ -67,7 +67,7 @@ class RevocationCache:
             return True
         self._unsaved = False
         kept = sorted(self._known.values(), key=self._importance, reverse=True)[:REVOCATIONS_MAX]
-        self._known = {each.meta.id: each for each in kept}
+        self._known = {revocation.meta.id: revocation for revocation in kept}
         try:
             await trio.to_thread.run_sync(self._write, ReturnRevocationsRequest(revocations=kept).SerializeToString())
         except OSError as error:
@@ -84,7 +84,11 @@ class RevocationCache:
         if not self._view.complete:
             return True
         told = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
-        missing = [each for each in self._known.values() if each.meta.id not in told and not _has_expired(each)]
+        missing = [
+            revocation
+            for revocation in self._known.values()
+            if revocation.meta.id not in told and not _has_expired(revocation)
+        ]
         for start in range(0, len(missing), RETURNED_AT_ONCE_MAX):
             if leader is None:
                 return False

@@ -53,9 +53,13 @@ def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = F
         return
     draft.create(_revocation(account, key, bans))
     if len(table) >= REVOCATIONS_MAX:
-        spare = [each for each in table if each.meta.id not in draft.store.table(Account) and not is_of_operator(each)]
+        spare = [
+            revocation
+            for revocation in table
+            if revocation.meta.id not in draft.store.table(Account) and not is_of_operator(revocation)
+        ]
         if spare:
-            draft.delete(min(spare, key=lambda each: each.meta.created_unix_ms))
+            draft.delete(min(spare, key=lambda revocation: revocation.meta.created_unix_ms))
 
 
 def is_of_operator(revocation: Revocation) -> bool:
@@ -69,7 +73,7 @@ def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trust
     actors = []
     accounts = {revocation_id_of(account): account for account in draft.store.table(Account)}
     names = {account.meta.name for account in accounts.values()}
-    for identifier, given in {each.meta.id: each for each in returned}.items():
+    for identifier, given in {revocation.meta.id: revocation for revocation in returned}.items():
         if identifier in draft.store.table(Revocation) or not is_id(identifier):
             continue
         if not trusted and not hmac.compare_digest(given.proof, _proof(given, key)):

@@ -135,7 +135,7 @@ def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
                 and verbs_of(one.role)
                 and verbs_of(other.role)
             ):
-                lists = [each.uses for each in (one, other) if each.app]
+                lists = [side.uses for side in (one, other) if side.app]
                 uses = [use for use in (lists[0] if lists else ()) if use in lists[-1]]
                 domains = _common_domains(one, other)
                 if (tenant or not app) and (domains or not one.domains):
@@ -148,7 +148,7 @@ def _common_domains(one: Grant, other: Grant) -> list[str]:
     return [
         name
         for name in dict.fromkeys([*one.domains, *other.domains])
-        if all(not each.domains or any(is_within(name, domain) for domain in each.domains) for each in (one, other))
+        if all(not side.domains or any(is_within(name, domain) for domain in side.domains) for side in (one, other))
     ]
 
 

@@ -37,7 +37,7 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
     for name, its in by_tenant.items():
         tenant = store.table(objects.Tenant).unique("name", name)
         check_grant_limits(store, access, name, its)
-        if tenant is None or any(isinstance(each.after or each.before, objects.Tenant) for each in its):
+        if tenant is None or any(isinstance(change.after or change.before, objects.Tenant) for change in its):
             continue
         if limited:
             _check_references(store, access, its)
@@ -58,7 +58,7 @@ def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[
     else:
         return
     known = set(problems(tenant, before)) if before is not None else ()
-    yield from (f"{name} {each}" for each in problems(tenant, after) if each not in known)
+    yield from (f"{name} {problem}" for problem in problems(tenant, after) if problem not in known)
 
 
 def _service_problems(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
@@ -100,10 +100,12 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
     known: dict[str, set[str]] = {}  # by app
 
     def used_by(service: objects.Service) -> list[Any]:
-        found = (written.get(each) or store.get(kind, each) for kind, each in _references(service.spec))
-        return [each for each in found if each is not None]
+        found = (written.get(key) or store.get(kind, key) for kind, key in _references(service.spec))
+        return [stored for stored in found if stored is not None]
 
-    for service in (each for each in written.values() if isinstance(each, objects.Service) and not each.removing):
+    for service in (
+        service for service in written.values() if isinstance(service, objects.Service) and not service.removing
+    ):
         tenant = service.meta.tenant
         for stored in used_by(service):
             if tenant_of(stored) == tenant and may_use(access, stored):
@@ -111,7 +113,7 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
             if service.app not in known:
                 deployed = store.table(objects.Service).by("app", (tenant, service.app))
                 known[service.app] = {
-                    use_name(used) for each in deployed if not each.removing for used in used_by(each)
+                    use_name(used) for service in deployed if not service.removing for used in used_by(service)
                 }
             if use_name(stored) not in known[service.app]:
                 raise _not_granted(access, service, use_name(stored))
@@ -119,8 +121,8 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
 
 def _references(spec: objects.ServiceSpec) -> Iterator[tuple[Any, str]]:
     yield from ((objects.TaskFile, mount.file_id) for mount in all_files(spec))
-    yield from ((objects.Volume, each) for each in spec.external_volumes.values())
-    yield from ((objects.Network, each) for each in spec.external_networks.values())
+    yield from ((objects.Volume, volume) for volume in spec.external_volumes.values())
+    yield from ((objects.Network, network) for network in spec.external_networks.values())
 
 
 def _not_granted(access: Access, service: objects.Service, used: str) -> Refused:

@@ -43,7 +43,7 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
     _check(token, request)
     valid_ms = request.valid_ms if request.HasField("valid_ms") else _lifetime_ms(token)
     renewed = new_account(token.meta.name, Account.KIND_TOKEN, token.grants, valid_ms and now_unix_ms + valid_ms)
-    addresses = request.addresses or [VoterAddress.FromString(each) for each in token.addresses]
+    addresses = request.addresses or [VoterAddress.FromString(address) for address in token.addresses]
     reply = RenewTokenReply(text=issue_secret(store, renewed, actor, addresses))
     end_unix_ms = now_unix_ms + min(request.overlap_ms, valid_ms or request.overlap_ms)
     kept = []
@@ -54,7 +54,7 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
             _revoke_and_delete(draft, old, revocation_key)
     if kept:
         _check_overlap(draft, kept)
-        reply.overlap_ends_unix_ms = max(each.expires_unix_ms for each in kept)
+        reply.overlap_ends_unix_ms = max(account.expires_unix_ms for account in kept)
     if kept and reply.overlap_ends_unix_ms < now_unix_ms + request.overlap_ms:
         until = utc_text(reply.overlap_ends_unix_ms)
         reply.warnings.append(f"the overlap ends early, at {until}: the old or the new secret expires then")
@@ -69,9 +69,9 @@ def plan_revoke_old_secrets(draft: Draft, revocation_key: bytes) -> None:
         token = draft.store.get(Account, old.old_secret.successor_id)
         return token is None or bool(token.revoked_unix_ms) or state_of(old, draft.now_unix_ms) is not State.ACTIVE
 
-    ended = [each for each in draft.store.table(Account) if each.HasField("old_secret") and has_ended(each)]
-    for each in ended[:PRUNE_BATCH_MAX]:
-        _revoke_and_delete(draft, each, revocation_key)
+    ended = [account for account in draft.store.table(Account) if account.HasField("old_secret") and has_ended(account)]
+    for account in ended[:PRUNE_BATCH_MAX]:
+        _revoke_and_delete(draft, account, revocation_key)
 
 
 def _check(token: Account, request: RenewTokenRequest) -> None:
@@ -83,7 +83,7 @@ def _check(token: Account, request: RenewTokenRequest) -> None:
             f"{actor_of(token)} was revoked, which is permanent; `fairway auth token create` makes a new one",
             Kind.NOT_POSSIBLE,
         )
-    if not all(0 <= each <= VALID_MS_MAX for each in (request.valid_ms, request.overlap_ms)):
+    if not all(0 <= duration_ms <= VALID_MS_MAX for duration_ms in (request.valid_ms, request.overlap_ms)):
         raise Refused("a token or an overlap can last for ten years at most")
 
 

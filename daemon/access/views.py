@@ -51,7 +51,7 @@ def may_use(access: Access, stored: Any) -> bool:
     if rights.has(verb, tenant, app_of(stored)):
         return True
     if isinstance(stored, objects.Image) and not stored.app:
-        return any(each.tenant == tenant and images.allows_image(each, stored) for each in rights.with_verb(verb))
+        return any(grant.tenant == tenant and images.allows_image(grant, stored) for grant in rights.with_verb(verb))
     if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):
         return rights.has_within(verb, tenant)
     granted = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}

@@ -25,7 +25,7 @@ _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of 
 def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
     """Raises Refused if the changes exceed the caller's rights or a tenant's limits. `store` must be unfiltered."""
     if access.sees_everything and not any(
-        each.isolated or each.HasField("quota") for each in store.table(objects.Tenant)
+        tenant.isolated or tenant.HasField("quota") for tenant in store.table(objects.Tenant)
     ):
         return
     changes = list(changes)
@@ -77,7 +77,7 @@ def _verb_for(store: Store, access: Access, change: Change) -> Verb:
         return access.verb if app is not None and app.lifetime_ms else Verb.MANAGE
     if isinstance(before, objects.Volume) and isinstance(after, objects.Volume) and loses_backups(before, after):
         return Verb.MANAGE
-    if any(isinstance(each, Webhook) and AUDIT in each.events for each in (before, after)):
+    if any(isinstance(stored, Webhook) and AUDIT in stored.events for stored in (before, after)):
         return Verb.ADMIN
     return access.verb
 

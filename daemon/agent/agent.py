@@ -217,7 +217,7 @@ class Agent:
 
     def running(self) -> list[TaskRunner]:
         """Returns the runners of the running tasks."""
-        return [each for each in self._runners.values() if each.status.state == objects.TASK_STATE_RUNNING]
+        return [runner for runner in self._runners.values() if runner.status.state == objects.TASK_STATE_RUNNING]
 
     def runs(self, task_id: str) -> bool:
         """Returns whether the task's container is known to run."""
@@ -229,7 +229,7 @@ class Agent:
         """Returns the runners of the tasks that may still run, by id, or None until this host knows them."""
         if not (self._containers_known and (self.view.complete or self._trusts_saved_view)):
             return None
-        return {task_id: each for task_id, each in self._runners.items() if each.status.state not in ENDED}
+        return {task_id: runner for task_id, runner in self._runners.items() if runner.status.state not in ENDED}
 
     def busy_with(self, task_id: str) -> bool:
         """Returns whether this host still has a runner for the task."""

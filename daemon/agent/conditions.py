@@ -77,10 +77,10 @@ class ConditionAgent:
             containerd_error=error,
             containerd_silent_s=now_s - self._answered_s,
         )
-        conditions = conditions_of(readings, {each.kind for each in self._reported})
-        for each in conditions:
-            if each not in self._reported:
-                logger.warning("%s: %s", each.kind, each.message)
+        conditions = conditions_of(readings, {condition.kind for condition in self._reported})
+        for condition in conditions:
+            if condition not in self._reported:
+                logger.warning("%s: %s", condition.kind, condition.message)
         self._reported, self._clean = conditions, is_clean(readings)
         self._reports.conditions(SOURCE, conditions)
 

@@ -109,8 +109,8 @@ class Reports:
     def finds(self, finds: list[VolumeFind]) -> None:
         """Notes what this host has of each volume that the cluster is looking for."""
         before = self._finds
-        self._finds = {each.volume_id: each for each in finds}
-        changed = {each.volume_id for each in finds if each != before.get(each.volume_id)}
+        self._finds = {find.volume_id: find for find in finds}
+        changed = {find.volume_id for find in finds if find != before.get(find.volume_id)}
         self._finds_unsent = self._finds_unsent & self._finds.keys() | changed
         if changed:
             self._has_unsent.set()
@@ -315,7 +315,7 @@ class Reports:
                 report.description.missing_features.append(self._lacking)
 
     def _all_conditions(self) -> list[objects.NodeCondition]:
-        return [each for source in sorted(self._conditions) for each in self._conditions[source]]
+        return [condition for source in sorted(self._conditions) for condition in self._conditions[source]]
 
     def _all_faults(self) -> ReportedFaults:
         return ReportedFaults(

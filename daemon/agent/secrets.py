@@ -98,7 +98,7 @@ class SecretAgent:
         if (saved := await trio.to_thread.run_sync(self._copies.read, task.meta.id)) is not None:
             return [file.content for file in ReadTaskFilesReply.FromString(saved).files]
         contents = await self._contents(task)
-        copy = ReadTaskFilesReply(files=[FileContent(content=each) for each in contents])
+        copy = ReadTaskFilesReply(files=[FileContent(content=content) for content in contents])
         await trio.to_thread.run_sync(self._copies.write, task.meta.id, copy.SerializeToString())
         return contents
 

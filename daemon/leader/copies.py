@@ -45,9 +45,9 @@ def may_be_copy(in_session: Origin, origin: Origin) -> bool:
 
 def known_copy(node: objects.Node, origin: Origin) -> objects.NodeCopy | None:
     """Finds a copy by its machine, or by its address if the machine does not tell it from the host."""
-    for each in node.copies:
-        if each.machine_id == origin.machine_id if each.machine_id else each.address == origin.address != node.address:
-            return each
+    for copy in node.copies:
+        if copy.machine_id == origin.machine_id if copy.machine_id else copy.address == origin.address != node.address:
+            return copy
     return None
 
 
@@ -66,14 +66,14 @@ def plan_copy_seen(draft: Draft, node_id: str, origin: Origin, kept: Origin) -> 
 
 
 def has_running_copy(node: objects.Node) -> bool:
-    return any(each.seen_unix_ms for each in node.copies)
+    return any(copy.seen_unix_ms for copy in node.copies)
 
 
 def plan_copies_gone(draft: Draft) -> None:
     """Stops reporting copies that are gone, and forgets those known only by an address, which the host may get."""
     for node in draft.store.table(objects.Node).where(has_running_copy):
         known = draft.edit(node).copies
-        for copy in [each for each in known if _is_gone(draft, node, each)]:
+        for copy in [copy for copy in known if _is_gone(draft, node, copy)]:
             copy.seen_unix_ms = 0
             if not copy.machine_id:
                 known.remove(copy)
@@ -81,12 +81,12 @@ def plan_copies_gone(draft: Draft) -> None:
 
 def _is_gone(draft: Draft, node: objects.Node, copy: objects.NodeCopy) -> bool:
     """Returns whether the copy has long been silent, or a new host has joined from its address since it was seen."""
-    successors = (each.meta.created_unix_ms for each in same_address(draft.store, node, copy.address))
+    successors = (other.meta.created_unix_ms for other in same_address(draft.store, node, copy.address))
     return draft.now_unix_ms - copy.seen_unix_ms > GONE_AFTER_MS or max(successors, default=0) > copy.seen_unix_ms
 
 
 def copy_text(node: objects.Node) -> str:
-    places = names_text([each.address for each in node.copies if each.seen_unix_ms], "addresses")
+    places = names_text([copy.address for copy in node.copies if copy.seen_unix_ms], "addresses")
     return f"another machine, at {places}, has the key of {node.meta.name} and gets no tasks"
 
 

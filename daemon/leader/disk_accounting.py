@@ -36,7 +36,7 @@ def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> No
     for tenant in draft.store.table(objects.Tenant).where(_is_isolated):
         name = tenant.meta.name
         stored = tenant.disk_use.written_bytes
-        figures = {each: stored[each] for each in stored if each not in reported} | by_tenant.get(name, {})
+        figures = {node_id: stored[node_id] for node_id in stored if node_id not in reported} | by_tenant.get(name, {})
         use = TenantDiskUse(
             written_bytes={node_id: amount for node_id, amount in figures.items() if node_id in nodes and amount > 0},
             sized_bytes=sized_bytes(held.of(name)) if tenant.quota.HasField("disk_bytes") else 0,

@@ -79,7 +79,7 @@ async def for_each(
         while True:
             if on_change is not None:
                 await on_change()
-            wanted = {key: each for key, each in store.table(kind).by_id().items() if chosen(each)}
+            wanted = {key: stored for key, stored in store.table(kind).by_id().items() if chosen(stored)}
             for key in sorted(running.keys() - wanted.keys()):
                 running.pop(key).cancel()
             for key in sorted(wanted.keys() - running.keys()):

@@ -253,7 +253,7 @@ class Sessions:
 
     def awaits_confirmation(self, revision: int) -> bool:
         """Returns whether a host that is ready and in session has yet to confirm this revision."""
-        nodes = (self._store.get(objects.Node, each) for each in self._sessions.keys() - self.confirmed(revision))
+        nodes = (self._store.get(objects.Node, node_id) for node_id in self._sessions.keys() - self.confirmed(revision))
         return any(node is not None and node.state == objects.NODE_STATE_READY for node in nodes)
 
     async def _receive_reports(self, session: Session, first: HostReport, receive: Receive) -> None:

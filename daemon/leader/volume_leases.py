@@ -75,7 +75,7 @@ class VolumeLeases:
         if self._expired:
             await self._writer.commit(self._expire)
         # A renewal may shorten an extended lease.
-        soonest_s = (min(left_s[key], self._expiry_s(each, each.claim.lease_ms)) for key, each in leased.items())
+        soonest_s = (min(left_s[key], self._expiry_s(volume, volume.claim.lease_ms)) for key, volume in leased.items())
         return max(min(soonest_s), 0) if leased else None
 
     def _expiry_s(self, volume: Volume, lease_ms: int) -> float:

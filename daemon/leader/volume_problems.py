@@ -50,7 +50,7 @@ class VolumeProblems:
         for volume in around.suspects():
             if (problems := self.boundary.run(volume.meta.id, problems_of, volume, around)) is None:
                 continue
-            stored = {each.kind for each in volume.problems}
+            stored = {problem.kind for problem in volume.problems}
             lasting = []
             for problem in problems:
                 key = volume.meta.id, problem.kind

@@ -136,7 +136,7 @@ class Writer:
     def has_committed(self, request_id: str) -> bool:
         """Returns whether this request was already committed, as when a caller retries after losing the reply."""
         tries = (self.store.outcome_of(self._request_id(request_id, attempt)) for attempt in range(CONFLICT_TRIES_MAX))
-        return bool(request_id) and any(each is not None and each.code == TransactionResult.OK for each in tries)
+        return bool(request_id) and any(result is not None and result.code == TransactionResult.OK for result in tries)
 
     def _request_id(self, of_caller: str, attempt: int) -> str:
         """Returns an attempt's id. Failed attempts are remembered too, so each has its own, stable across retries."""

@@ -53,7 +53,7 @@ def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: object
         if path_between(dial.source, dial.target, stretched=True) is Path.PUBLIC:
             by_zones[zone_of(dial.source), zone_of(dial.target)].append(dial)
     ranked = [(rank, dial) for group in by_zones.values() for rank, dial in enumerate(group)]
-    return [dial for _, dial in sorted(ranked, key=lambda each: each[0])[:PATHS_MAX]]
+    return [dial for _, dial in sorted(ranked, key=lambda item: item[0])[:PATHS_MAX]]
 
 
 async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
@@ -107,5 +107,5 @@ async def probe_port(
             missing = set()
         if not missing:
             nursery.cancel_scope.cancel()
-    overlapping = (each for each in missing & sent_s.keys() if abs(sent_s[each] - waited_s) < PROBING_S / 2)
-    return ProbeResults(*(sorted(probes[each].meta.name for each in group) for group in (arrived, overlapping)))
+    overlapping = (probe for probe in missing & sent_s.keys() if abs(sent_s[probe] - waited_s) < PROBING_S / 2)
+    return ProbeResults(*(sorted(probes[probe].meta.name for probe in group) for group in (arrived, overlapping)))

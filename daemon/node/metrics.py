@@ -170,10 +170,14 @@ class Registry:
     def _lines(self, visible: Visible) -> Iterator[str]:
         sees_all = visible(Owner())
         # All are collected first: what they read may change while the lines are written.
-        for each in [each for collector in self._collectors for each in collector()]:
-            samples = each.samples if sees_all else [sample for sample in each.samples if visible(sample.owner)]
+        for metric_family in [metric_family for collector in self._collectors for metric_family in collector()]:
+            samples = (
+                metric_family.samples
+                if sees_all
+                else [sample for sample in metric_family.samples if visible(sample.owner)]
+            )
             if samples or sees_all:
-                yield from _lines(each, samples)
+                yield from _lines(metric_family, samples)
 
     def _metric(self, made: Metric) -> Metric:
         self._claim(made.name)

@@ -30,11 +30,11 @@ async def addresses_of(host: str, port: int, refused: Guard) -> list[str]:
     # Not one of the daemon's shared threads, which name servers that never answer would use up.
     resolve = functools.partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     found = await trio.to_thread.run_sync(resolve, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
-    first, *others = dict.fromkeys(str(each[4][0]) for each in found)
+    first, *others = dict.fromkeys(str(address_info[4][0]) for address_info in found)
     if problem := refused(first):
         raise AddressRefused(problem)
-    others.sort(key=lambda each: (":" in each) == (":" in first))  # IPv6 may be broken where IPv4 works
-    return [first, *(each for each in others[: ADDRESSES_MAX - 1] if not refused(each))]
+    others.sort(key=lambda other: (":" in other) == (":" in first))  # IPv6 may be broken where IPv4 works
+    return [first, *(other for other in others[: ADDRESSES_MAX - 1] if not refused(other))]
 
 
 def is_public(address: str) -> bool:

@@ -115,11 +115,11 @@ class AddressSearch:
             if not request.is_answer and len(self._owed) < ADDRESSES_MAX:
                 self._owed[node_id] = address
                 self._asked.set()
-        voters = [each for each in self._voters() if self._is_direct(each.node_id, each.address)][:VOTERS_MAX]
-        return AnnounceReply(voters=[ApiAddress(address=each.address, api_port=each.api_port) for each in voters])
+        voters = [voter for voter in self._voters() if self._is_direct(voter.node_id, voter.address)][:VOTERS_MAX]
+        return AnnounceReply(voters=[ApiAddress(address=voter.address, api_port=voter.api_port) for voter in voters])
 
     def _found(self, node_id: str, address: Address) -> None:
-        if all(each.node_id != node_id for each in self._voters()):
+        if all(voter.node_id != node_id for voter in self._voters()):
             return  # a worker finds the voters, and not they it
         self._voter_found(Leader(node_id, *address))
         if (voter := self._voter) is not None and not voter.member.status().quorum:
@@ -153,7 +153,7 @@ class AddressSearch:
             return []
         hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
         hosts = [*voters, *random.sample(hosts, min(len(hosts), HOSTS_A_ROUND_MAX))]
-        known = [(each.address, each.api_port) for each in hosts if self._is_direct(each.node_id, each.address)]
+        known = [(host.address, host.api_port) for host in hosts if self._is_direct(host.node_id, host.address)]
         return [*self._heard_s, *known, *((address, self._own()[1]) for address in sorted(self._had))]
 
     def _is_direct(self, node_id: str, address: str) -> bool:
@@ -184,11 +184,11 @@ class AddressSearch:
                 return
             answered.append(address)
             if not self._connected():
-                told = ((each.address, each.api_port) for each in reply.voters[:VOTERS_MAX])
-                known = {own, *((each.address, each.api_port) for each in self._voters())}
-                self._hear(each for each in told if each not in known and not _problem(each))
+                told = ((voter.address, voter.api_port) for voter in reply.voters[:VOTERS_MAX])
+                known = {own, *((voter.address, voter.api_port) for voter in self._voters())}
+                self._hear(heard for heard in told if heard not in known and not _problem(heard))
 
-        await ask_each((each for each in dict.fromkeys(addresses) if each != own), tell)
+        await ask_each((address for address in dict.fromkeys(addresses) if address != own), tell)
         return answered
 
 

@@ -44,16 +44,22 @@ def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
     reply = MakeStrictReply(was_strict=cluster.strict, still_open=_still_open(store))
     if cluster.strict:
         return reply
-    tenants = (each for each in store.table(objects.Tenant) if not each.isolated)
+    tenants = (tenant for tenant in store.table(objects.Tenant) if not tenant.isolated)
     kept = [permission for tenant in tenants for permission in permissions_to_keep(store, tenant)]
-    for each in kept:
-        each.actor = actor
-        each.since_unix_ms = draft.now_unix_ms
-        what = f"{KIND_NAMES[each.kind]} {each.value}".rstrip()
-        reply.keeps.append(f"{in_tenant(f'{each.app}/{each.service}', each.tenant)} is allowed {what}, which it uses")
+    for permission in kept:
+        permission.actor = actor
+        permission.since_unix_ms = draft.now_unix_ms
+        what = f"{KIND_NAMES[permission.kind]} {permission.value}".rstrip()
+        reply.keeps.append(
+            f"{in_tenant(f'{permission.app}/{permission.service}', permission.tenant)} is allowed {what}, which it uses"
+        )
     reply.keeps[:] = dict.fromkeys(reply.keeps)
-    limited = {each.kind for each in cluster.permissions if each.limit and not (each.node_id or each.tenant)}
-    limits = [each for each in all_limits(actor, draft.now_unix_ms) if each.kind not in limited]
+    limited = {
+        permission.kind
+        for permission in cluster.permissions
+        if permission.limit and not (permission.node_id or permission.tenant)
+    }
+    limits = [limit for limit in all_limits(actor, draft.now_unix_ms) if limit.kind not in limited]
     set_permissions(draft, [*cluster.permissions, *limits, *kept])
     after = draft.edit(cluster)
     after.strict = after.strict_later = True
@@ -76,7 +82,9 @@ def _connections_that_stop(store: Store) -> Iterator[str]:
         yield f"tasks of {_names(isolated, 'tenants')} can no longer connect to other programs on the hosts"
     voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
     own = {address for node in voters for address in (node.address, *node.description.addresses)}
-    hosts = {f"the webhook {each.meta.name}": each.host for each in store.table(Webhook) if not each.confined}
+    hosts = {
+        f"the webhook {webhook.meta.name}": webhook.host for webhook in store.table(Webhook) if not webhook.confined
+    }
     for auth in wanted_key_sets(store).values():
         host = urlsplit(auth.url).hostname or ""
         hosts[f"the fetch of JWT keys from {host}"] = host

@@ -105,7 +105,9 @@ def joining(parts: Parts) -> Iterator[Feature]:
         registration.register,
         place,
         parts.machine.sockets,
-        authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
+        authorities=lambda: [
+            authority for cluster in voter.store.table(objects.Cluster) for authority in cluster.authorities
+        ],
         renew_without_leader=partial(registration.renew_without_leader, voter.store),
         exchanges=parts.exchanges,
         is_genuine=lambda request: is_authenticated(voter.store, request),

@@ -129,5 +129,5 @@ def _unmount(run_folder: Path) -> None:
     """Unmounts everything below the folder, such as the tmpfs for secrets, deepest first (proc_pid_mountinfo(5))."""
     prefix = f"{run_folder}/"
     places = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
-    for place in sorted(filter(lambda each: each.startswith(prefix), places), key=len, reverse=True):
+    for place in sorted(filter(lambda place: place.startswith(prefix), places), key=len, reverse=True):
         unmount(Path(place))

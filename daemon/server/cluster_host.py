@@ -87,11 +87,11 @@ class ClusterHost:
             await _start(nursery, parts, features)
             if voter is not None:
                 leadership = voter.leadership
-                nursery.start_soon(leadership.run, [each.leader_loops for each in features])
+                nursery.start_soon(leadership.run, [feature.leader_loops for feature in features])
                 with trio.fail_after(FIRST_LEADERSHIP_S_MAX):  # hosts that join at once must find a leader
                     while first is not None and leadership.current is None:
                         await leadership.wait_changed()
-            host = methods_of(HOST, [handler for each in features for handler in each.host_handlers])
+            host = methods_of(HOST, [handler for feature in features for handler in feature.host_handlers])
             task_status.started(
                 RunningHost(parts, host, _control_methods(voter, features) if voter is not None else {})
             )
@@ -139,14 +139,14 @@ class ClusterHost:
 
 
 def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
-    handlers = methods_of(CONTROL, [handler for each in features for handler in each.control_handlers])
-    return dispatched(voter, handlers, [around for each in features for around in each.interceptors])
+    handlers = methods_of(CONTROL, [handler for feature in features for handler in feature.control_handlers])
+    return dispatched(voter, handlers, [around for feature in features for around in feature.interceptors])
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:
-    followers = [follower for each in features for follower in each.followers]
+    followers = [follower for feature in features for follower in feature.followers]
     nursery.start_soon(parts.agent.run, parts.container_host(), followers)
-    parts.exchanges.update(item for each in features for item in each.exchanges.items())
+    parts.exchanges.update(item for feature in features for item in feature.exchanges.items())
     for feature in features:
         for collector in feature.metrics:
             parts.metrics.collect(collector)

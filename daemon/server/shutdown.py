@@ -60,7 +60,9 @@ async def _wait_drained(parts: Parts, seconds_max: float) -> None:
     logger.info("this host shuts down: waiting up to %g s for its tasks to move", seconds_max)
     began_s = heard_s = trio.current_time()
     view = parts.agent.view
-    while (left := sum(not ended(task) for task in view.tasks)) or any(each.HasField("move") for each in view.volumes):
+    while (left := sum(not ended(task) for task in view.tasks)) or any(
+        volume.HasField("move") for volume in view.volumes
+    ):
         now_s = trio.current_time()
         heard_s = now_s if parts.link.connection.connected else heard_s
         if now_s - began_s >= seconds_max or now_s - heard_s >= LEADERLESS_S_MAX:

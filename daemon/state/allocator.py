@@ -148,7 +148,7 @@ class LeasePool:
         self, node: objects.Node, devices: Iterable[objects.AllottedDevice], task_id: str
     ) -> list[objects.Lease]:
         """Returns leases for the device units that a task uses exclusively. Raises Refused if one is still taken."""
-        units = dict.fromkeys(unit for each in devices if not each.shared for unit in each.units)
+        units = dict.fromkeys(unit for device in devices if not device.shared for unit in device.units)
         names = {unit: f"device/{node.meta.id}/{unit}" for unit in units}
         for unit, name in names.items():
             if self._leases.unique("name", name) is not None:

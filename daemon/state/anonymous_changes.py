@@ -28,7 +28,7 @@ _REMOVED = "it is removed, and what it wrote to anonymous volumes goes to the tr
 
 
 def anonymous_warnings(draft: Draft) -> Iterator[str]:
-    changed = sorted(filter(None, draft.changed(Service).values()), key=lambda each: each.meta.name)
+    changed = sorted(filter(None, draft.changed(Service).values()), key=lambda service: service.meta.name)
     for after in changed:
         before = draft.store.get(Service, after.meta.id)
         yield from (f"service {after.meta.name}: {message}" for message in _of_service(draft, before, after))
@@ -37,13 +37,13 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
 
 def anonymous_losses(draft: Draft) -> Iterator[Loss]:
     """Yields the data in anonymous volumes that services lose. A renewal is no loss, since somebody asked for it."""
-    for after in sorted(filter(None, draft.changed(Service).values()), key=lambda each: each.meta.name):
+    for after in sorted(filter(None, draft.changed(Service).values()), key=lambda service: service.meta.name):
         name = after.meta.name
         before = draft.store.get(Service, after.meta.id)
         if before is None or before.removing:
             continue
         if is_leaving(after):
-            targets = {each.anonymous.target for each in ending_with(draft, after) if not each.anonymous.blank}
+            targets = {volume.anonymous.target for volume in ending_with(draft, after) if not volume.anonymous.blank}
             yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
         elif before.generation != after.generation:
             yield from (data_loss(name, target, message) for target, message in _unmounted(draft, before, after))
@@ -52,7 +52,7 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
 def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
     """Warns about a restored anonymous volume whose app runs without its service."""
     services = draft.store.table(Service).by("app", (volume.meta.tenant, volume.app))
-    if services and all(each.meta.name != volume.anonymous.service for each in services):
+    if services and all(service.meta.name != volume.anonymous.service for service in services):
         name = full_name(volume)
         yield f"no task mounts {name}, because the app has no service {volume.anonymous.service}" + "".join(
             f". If that is now called {service}: `fairway volume rename {name} {target} --replace`"
@@ -63,7 +63,7 @@ def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
 def _successors(draft: Draft, volume: Volume, services: Iterable[Service]) -> Iterator[tuple[str, str]]:
     """Yields the services that have an anonymous volume at the same mount point, each with that volume's name."""
     owner = deepcopy(volume.anonymous)
-    for service in sorted(services, key=lambda each: each.meta.name):
+    for service in sorted(services, key=lambda service: service.meta.name):
         targets = anonymous_targets(service.spec.container.mounts, image_of(draft, service).volumes)
         if owner.target in targets and not (owner.blank or is_leaving(service) or is_job(service.spec)):
             owner.service = service.meta.name
@@ -85,7 +85,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None and before.generation == after.generation:
         return
     known = {*_hidden_parts(draft, before)} if before is not None else set()
-    yield from (each for each in _hidden_parts(draft, after) if each not in known)
+    yield from (part for part in _hidden_parts(draft, after) if part not in known)
     if before is not None:
         if after.renewed_generation == after.generation and of_service(draft, after):
             yield f"its anonymous volumes go to the trash; `fairway why {after.app}/{after.meta.name}` has the undo"
@@ -95,7 +95,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
 
 def _if_renamed(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> Iterator[str]:
     changed = filter(None, draft.changed(Service).values())
-    added = [each for each in changed if each.meta.id not in draft.store.table(Service)]
+    added = [service for service in changed if service.meta.id not in draft.store.table(Service)]
     stored = draft.store.table(App).unique("name", (removed.meta.tenant, removed.app)) or App()
     removal = removal_of(draft.get(App, stored.meta.id) or stored)
     for volume in volumes:
@@ -106,7 +106,7 @@ def _if_renamed(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> It
 
 def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[str]:
     is_smaller = after.removing or after.spec.replicas < before.spec.replicas
-    old, new = ({(e.kind, e.source, e.target) for e in each.spec.container.mounts} for each in (before, after))
+    old, new = ({(e.kind, e.source, e.target) for e in service.spec.container.mounts} for service in (before, after))
     may_lose = (is_smaller or old != new) and not is_job(before.spec)
     if may_lose and any(task.status.keeps_data and wanted(task) for task in draft.tasks_of(before.meta.id)):
         yield "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts"
@@ -114,9 +114,9 @@ def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[s
 
 def _hidden_parts(draft: Draft, service: Service) -> Iterator[str]:
     """Names the volumes of the image that lie within a mount which is meant to keep the data."""
-    mounts = {normal_target(each.target): each for each in service.spec.container.mounts}
+    mounts = {normal_target(mount.target): mount for mount in service.spec.container.mounts}
     for target in anonymous_targets(mounts.values(), image_of(draft, service).volumes):
-        above = max((each for each in mounts if target.startswith(f"{each}/")), key=len, default="")
+        above = max((mount for mount in mounts if target.startswith(f"{mount}/")), key=len, default="")
         if above and target not in mounts and mounts[above].source and not mounts[above].read_only:
             mount = mounts[above]
             name = f"volume {service.app}/{mount.source}" if mount.kind == Mount.KIND_VOLUME else mount.source
@@ -130,7 +130,9 @@ def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[tuple[
     """Yields the mount points whose data the service no longer has, each with a warning."""
     left: dict[str, list[Volume]] = {}
     for volume in of_service(draft, after):
-        was, stays = (is_mounted(volume.anonymous, each.spec, image_of(draft, each)) for each in (before, after))
+        was, stays = (
+            is_mounted(volume.anonymous, service.spec, image_of(draft, service)) for service in (before, after)
+        )
         if was and not stays and not volume.anonymous.blank:
             left.setdefault(volume.anonymous.target, []).append(volume)
     for target, volumes in sorted(left.items()):
@@ -170,10 +172,10 @@ def _hidden_files(draft: Draft, before: Service, after: Service) -> Iterator[str
 
 def _waiting_in_trash(draft: Draft, changed: Sequence[Service]) -> Iterator[str]:
     """Names the data that a new service had in anonymous volumes before it was removed."""
-    for service in (each for each in changed if each.meta.id not in draft.store.table(Service)):
+    for service in (service for service in changed if service.meta.id not in draft.store.table(Service)):
         entries = entries_of_app(draft.store, service.meta.tenant, service.app)
-        removed = (each for each in entries if each.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
-        newest = next((each for each in removed if each.volume.anonymous.service == service.meta.name), None)
+        removed = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
+        newest = next((entry for entry in removed if entry.volume.anonymous.service == service.meta.name), None)
         if newest is not None and not ending_with(draft, service):
             yield (
                 f"service {service.meta.name} starts without the data that it had in anonymous volumes; to get them "

@@ -80,7 +80,7 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
     # Where the image's volumes are not known, one at a former mount point must not draw the task to its host.
     certain = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
     available = filter(is_available, volumes)
-    return sorted(available, key=lambda each: (each.anonymous.blank, each.anonymous.key not in certain))
+    return sorted(available, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in certain))
 
 
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
@@ -90,12 +90,12 @@ def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
         return False
     if owner.files_digest:
         return any(
-            (target, each.shipped.digest) == (owner.target, owner.files_digest)
-            for target, each in writable_files(mounts).items()
+            (target, file.shipped.digest) == (owner.target, owner.files_digest)
+            for target, file in writable_files(mounts).items()
         )
     if owner.key in map(target_key, anonymous_targets(mounts, image.volumes)):
         return True
-    return not image.volumes_known and all(target_key(normal_target(each.target)) != owner.key for each in mounts)
+    return not image.volumes_known and all(target_key(normal_target(mount.target)) != owner.key for mount in mounts)
 
 
 def hand_to(draft: Draft, task: Task, image: Image, node_id: str) -> None:
@@ -120,7 +120,7 @@ def clear_holder(volume: Volume) -> None:
 
 
 def ending_with(draft: Draft, service: Service) -> list[Volume]:
-    return [each for each in of_service(draft, service) if not each.anonymous.files_digest]
+    return [volume for volume in of_service(draft, service) if not volume.anonymous.files_digest]
 
 
 def trash_with_service(draft: Draft, service: Service) -> bool:
@@ -155,8 +155,8 @@ def settle(draft: Draft, volume: Volume) -> None:
     """Leaves the volume's slot with one volume at its mount point, and deletes a blank one that no task has taken."""
     owner = volume.anonymous
     app = (volume.meta.tenant, volume.app)
-    rivals = [each for each in of_slot(draft, *app, owner.service, owner.slot) if each.anonymous.key == owner.key]
-    current = [each for each in rivals if serving(holder_of(draft, each) or Task())]
+    rivals = [other for other in of_slot(draft, *app, owner.service, owner.slot) if other.anonymous.key == owner.key]
+    current = [rival for rival in rivals if serving(holder_of(draft, rival) or Task())]
     for other in rivals:
         holder = holder_of(draft, other)
         if other.HasField("refill") or other.backup_status.HasField("run"):
@@ -194,16 +194,16 @@ def name_if_free(draft: Draft, volume: Volume) -> None:
     """Gives the volume, in place, the name of its slot and mount point, unless another has that."""
     key = volume.meta.tenant, volume.app, anonymous_name(volume.anonymous)
     changed = draft.changed(Volume)
-    drafted = ((each.meta.tenant, each.app, each.meta.name) for each in changed.values() if each)
+    drafted = ((existing.meta.tenant, existing.app, existing.meta.name) for existing in changed.values() if existing)
     stored = draft.store.table(Volume).unique("name", key)
     if (stored is None or stored.meta.id in changed) and key not in drafted:
         volume.meta.name = key[2]
 
 
 def _present(draft: Draft, key: Hashable) -> list[Volume]:
-    latest = (draft.get(Volume, each.meta.id) for each in draft.store.table(Volume).grouped(_owners, key))
-    present = (each for each in latest if each is not None and key in _owners(each))
-    return sorted(present, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
+    latest = (draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owners, key))
+    present = (volume for volume in latest if volume is not None and key in _owners(volume))
+    return sorted(present, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
 
 
 def _owners(volume: Volume) -> Sequence[Hashable]:

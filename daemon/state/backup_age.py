@@ -27,28 +27,30 @@ def forgotten(subject: Subject, snapshots: Iterable[BackupSnapshot]) -> list[Bac
     """Returns those of the subject's backups that are newer than the cluster remembers."""
     status = status_of(subject)
     known_unix_ms = max(status.stamp_unix_ms, status.adopted_unix_ms, subject.meta.created_unix_ms)
-    return [each for each in snapshots if each.stamp_unix_ms > known_unix_ms and not each.incomplete]
+    return [snapshot for snapshot in snapshots if snapshot.stamp_unix_ms > known_unix_ms and not snapshot.incomplete]
 
 
 def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
     """Records which volumes, and whether the state, are behind their backups. `snapshots` are all at the target."""
     cluster = own_cluster(draft.store)
     by_name = defaultdict[tuple[str, str], list[BackupSnapshot]](list)
-    for each in snapshots:
-        if (each.cluster_id, each.history) == (cluster.meta.id, history_of(cluster)):
-            by_name[each.tenant, each.volume].append(each)
+    for snapshot in snapshots:
+        if (snapshot.cluster_id, snapshot.history) == (cluster.meta.id, history_of(cluster)):
+            by_name[snapshot.tenant, snapshot.volume].append(snapshot)
     for volume in draft.store.table(Volume):
         _note_forgotten(draft, volume, target, by_name[tenant_of(volume), full_name(volume)])
     if (stored := draft.store.table(BackupTarget).unique("name", target)) is not None:
-        _note_forgotten(draft, stored, target, [each for each in by_name["", ""] if each.series == series_of(stored)])
+        _note_forgotten(
+            draft, stored, target, [backup for backup in by_name["", ""] if backup.series == series_of(stored)]
+        )
 
 
 def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
     if not (found := forgotten(subject, snapshots)):
         return
     status = status_of(draft.edit(subject))
-    newest = max(found, key=lambda each: (not each.behind, each.stamp_unix_ms))
-    status.stamp_unix_ms = max(each.stamp_unix_ms for each in found)
+    newest = max(found, key=lambda backup: (not backup.behind, backup.stamp_unix_ms))
+    status.stamp_unix_ms = max(backup.stamp_unix_ms for backup in found)
     if not (newest.behind and status.HasField("ahead")):
         _set_ahead(status, newest, target)
 

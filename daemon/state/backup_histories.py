@@ -30,49 +30,51 @@ def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
     own = set[str]()
     until_unix_ms = float("inf")
     for history in reversed(["", *cluster.histories]):
-        made = (each for each in snapshots if (each.cluster_id, each.history) == (cluster.meta.id, history))
-        counted = [each for each in made if each.unix_ms < until_unix_ms]
-        own.update(each.id for each in counted)
-        until_unix_ms = min((each.unix_ms for each in counted), default=until_unix_ms)
-    for each in snapshots:
-        each.foreign = each.id not in own
+        made = (
+            snapshot for snapshot in snapshots if (snapshot.cluster_id, snapshot.history) == (cluster.meta.id, history)
+        )
+        counted = [backup for backup in made if backup.unix_ms < until_unix_ms]
+        own.update(backup.id for backup in counted)
+        until_unix_ms = min((backup.unix_ms for backup in counted), default=until_unix_ms)
+    for snapshot in snapshots:
+        snapshot.foreign = snapshot.id not in own
 
 
 def mark_earlier(snapshots: Sequence[BackupSnapshot], volume: Volume, cluster: Cluster) -> None:
     """Sets `earlier_volume` in place. A volume that was restored from an earlier one continues its series."""
     own = (series_of(volume), volume.backup_status.restored.restore.series)
-    for each in snapshots:
-        if volume.meta.id and each.volume == full_name(volume) and not (each.foreign or each.incomplete):
-            each.earlier_volume = each.history == history_of(cluster) and each.series not in own
+    for snapshot in snapshots:
+        if volume.meta.id and snapshot.volume == full_name(volume) and not (snapshot.foreign or snapshot.incomplete):
+            snapshot.earlier_volume = snapshot.history == history_of(cluster) and snapshot.series not in own
 
 
 def of_cluster(snapshots: Sequence[BackupSnapshot], named: str) -> list[BackupSnapshot]:
     """Returns the snapshots of one cluster, named as NAME or ID[/HISTORY], or of the only one. Raises Refused."""
     cluster, _, history = named.partition("/")
     found = [
-        each
-        for each in snapshots
-        if cluster in ("", each.cluster_id, each.cluster_name) and history in ("", each.history or ORIGINAL)
+        snapshot
+        for snapshot in snapshots
+        if cluster in ("", snapshot.cluster_id, snapshot.cluster_name) and history in ("", snapshot.history or ORIGINAL)
     ]
-    if len({each.cluster_id for each in found}) > 1 or (snapshots and not found):
+    if len({backup.cluster_id for backup in found}) > 1 or (snapshots and not found):
         raise Refused(f"the backups are of other clusters, or of several; {choices(snapshots)}")
     return found
 
 
 def require_one_history(snapshots: Sequence[BackupSnapshot]) -> None:
     """Raises Refused if these snapshots of one cluster come from several histories."""
-    if len({each.history for each in snapshots}) > 1:
+    if len({snapshot.history for snapshot in snapshots}) > 1:
         why = "the cluster was restored before, and more than one of its copies has made backups"
         raise Refused(f"{why}; {choices(snapshots)}")
 
 
 def choices(snapshots: Sequence[BackupSnapshot]) -> str:
     """Returns advice that lists the `--cluster` values to choose from. `snapshots` are sorted oldest first."""
-    first = {(each.cluster_id, each.history): each for each in reversed(snapshots)}
-    last = {(each.cluster_id, each.history): each for each in snapshots}
+    first = {(snapshot.cluster_id, snapshot.history): snapshot for snapshot in reversed(snapshots)}
+    last = {(snapshot.cluster_id, snapshot.history): snapshot for snapshot in snapshots}
     options = [
-        f"--cluster {each.cluster_id}/{each.history or ORIGINAL} ({each.cluster_name}, "
-        f"backups from {utc_text(first[key].unix_ms)} to {utc_text(each.unix_ms)})"
-        for key, each in sorted(last.items(), key=lambda item: -item[1].unix_ms)
+        f"--cluster {backup.cluster_id}/{backup.history or ORIGINAL} ({backup.cluster_name}, "
+        f"backups from {utc_text(first[key].unix_ms)} to {utc_text(backup.unix_ms)})"
+        for key, backup in sorted(last.items(), key=lambda item: -item[1].unix_ms)
     ]
     return f"choose one with {' or '.join(options[:SHOWN_MAX])}"

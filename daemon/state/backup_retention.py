@@ -38,8 +38,8 @@ def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[st
     for rule, count in policy.keep.ListFields():
         period = _PERIODS.get(rule.name)
         last_of = {
-            period(datetime.fromtimestamp(each.unix_ms / 1000, zone)) if period else each.id: each.id
-            for each in snapshots
+            period(datetime.fromtimestamp(snapshot.unix_ms / 1000, zone)) if period else snapshot.id: snapshot.id
+            for snapshot in snapshots
         }
         kept.update([*last_of.values()][-count:])
         if len(last_of) < count and snapshots:
@@ -52,13 +52,13 @@ def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_
     displaces no other, and the files of a stopped database displace none of its dumps."""
     if not policy.keep.ListFields():
         return []
-    scheduled = [each for each in snapshots if not (each.manual or each.incomplete)]
+    scheduled = [snapshot for snapshot in snapshots if not (snapshot.manual or snapshot.incomplete)]
     kept = covered(scheduled, policy) | covered(
-        [each for each in scheduled if not (each.shrunk or each.behind)], policy
+        [backup for backup in scheduled if not (backup.shrunk or backup.behind)], policy
     )
     if scheduled and scheduled[-1].kind == STOPPED:
-        kept |= covered([each for each in scheduled if each.kind == DUMP and not each.shrunk], policy)
-    return [each for each in scheduled if each.id not in kept and each.unix_ms < now_unix_ms - RECENT_MS]
+        kept |= covered([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
+    return [backup for backup in scheduled if backup.id not in kept and backup.unix_ms < now_unix_ms - RECENT_MS]
 
 
 def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: Iterable[BackupSnapshot]) -> bool:
@@ -72,7 +72,7 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: I
     if not (before.keep.last and after.cron) or after.cron == before.cron:
         return False
     # The backups show the schedule that made them, which several steps may have changed or removed since.
-    moments = sorted(each.unix_ms for each in known if not each.manual)[-before.keep.last :]
+    moments = sorted(backup.unix_ms for backup in known if not backup.manual)[-before.keep.last :]
     made_ms = before.keep.last * median_low([late - early for early, late in pairwise(moments)] or [0])
     return _reach_ms(after) < 0.9 * max(made_ms, _reach_ms(before) if before.cron else 0)
 
@@ -106,10 +106,10 @@ def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: 
     """Replaces `status.known`. If there are too many, drops first those that would expire next."""
     known = [*map(brief, snapshots)]
     if len(known) > KNOWN_MAX:
-        kept = covered([each for each in known if not each.manual], policy or BackupPolicy())
-        known.sort(key=lambda each: (each.shrunk, each.manual or each.id in kept, each.unix_ms))
+        kept = covered([backup for backup in known if not backup.manual], policy or BackupPolicy())
+        known.sort(key=lambda backup: (backup.shrunk, backup.manual or backup.id in kept, backup.unix_ms))
     del status.known[:]
-    status.known.extend(sorted(known[-KNOWN_MAX:], key=lambda each: each.unix_ms))
+    status.known.extend(sorted(known[-KNOWN_MAX:], key=lambda backup: backup.unix_ms))
 
 
 def brief(snapshot: BackupSnapshot) -> BackupSnapshot:
@@ -119,13 +119,13 @@ def brief(snapshot: BackupSnapshot) -> BackupSnapshot:
 
 def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
     """Adds to the snapshots, in place, what only the cluster knows about them."""
-    known = {each.id: each for each in status.known}
-    for each in snapshots:
-        each.incomplete = each.incomplete or each.id.startswith(tuple(status.incomplete_ids))
-        if (noted := known.get(each.id[:ID_CHARACTERS])) is not None:
-            each.manual = each.manual or noted.manual
-            each.shrunk = noted.shrunk
-            each.bytes, each.files = each.bytes or noted.bytes, each.files or noted.files
+    known = {backup.id: backup for backup in status.known}
+    for snapshot in snapshots:
+        snapshot.incomplete = snapshot.incomplete or snapshot.id.startswith(tuple(status.incomplete_ids))
+        if (noted := known.get(snapshot.id[:ID_CHARACTERS])) is not None:
+            snapshot.manual = snapshot.manual or noted.manual
+            snapshot.shrunk = noted.shrunk
+            snapshot.bytes, snapshot.files = snapshot.bytes or noted.bytes, snapshot.files or noted.files
 
 
 def format_size(snapshot: BackupSnapshot) -> str:
@@ -139,4 +139,4 @@ def format_backups(snapshots: Sequence[BackupSnapshot]) -> str:
     """Lists or summarises backups, which are sorted oldest first, for a message."""
     if len(snapshots) > SHOWN_MAX:
         return f"{len(snapshots)} backups from {utc_text(snapshots[0].unix_ms)} to {utc_text(snapshots[-1].unix_ms)}"
-    return ", ".join(f"backup {each.id[:ID_CHARACTERS]} of {utc_text(each.unix_ms)}" for each in snapshots)
+    return ", ".join(f"backup {snapshot.id[:ID_CHARACTERS]} of {utc_text(snapshot.unix_ms)}" for snapshot in snapshots)

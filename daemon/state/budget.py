@@ -82,8 +82,8 @@ def refusal(
         return ""
     if not has_budget(service.spec):
         cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
-        careful = any(each.temporary and not each.allow_downtime for each in cordons)
-        careful |= has_primary_probe(spec_of(task)) and not any(each.allow_downtime for each in cordons)
+        careful = any(cordon.temporary and not cordon.allow_downtime for cordon in cordons)
+        careful |= has_primary_probe(spec_of(task)) and not any(cordon.allow_downtime for cordon in cordons)
         return missing_member(service, tasks, task.node_id, own_slot=task.slot) if careful else ""
     if any(other.slot == task.slot and other.meta.id != task.meta.id and _available(service, other) for other in tasks):
         return ""
@@ -155,9 +155,9 @@ def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.
     service = draft.get(objects.Service, task.service_id)
     if service is None or service.removing or service.stopped:
         return ""
-    for one, each in ((service, task), *sharers_of(draft, task)):
+    for one, sharer in ((service, task), *sharers_of(draft, task)):
         if (has_budget(one.spec) or one.spec.HasField("stateful")) and (
-            why := refusal(one, draft.tasks_of(one.meta.id), nodes, each)
+            why := refusal(one, draft.tasks_of(one.meta.id), nodes, sharer)
         ):
             return why
     return ""

@@ -41,15 +41,15 @@ def is_leased(volume: Volume) -> bool:
 
 
 def copy_on(volume: Volume, node_id: str) -> VolumeCopy | None:
-    return next((each for each in volume.copies if each.node_id == node_id), None)
+    return next((copy for copy in volume.copies if copy.node_id == node_id), None)
 
 
 def retained_copies(volume: Volume) -> list[VolumeCopy]:
-    return [each for each in volume.copies if not each.discard]
+    return [copy for copy in volume.copies if not copy.discard]
 
 
 def complete_copies(volume: Volume) -> list[VolumeCopy]:
-    return [each for each in retained_copies(volume) if each.taken_unix_ms]
+    return [copy for copy in retained_copies(volume) if copy.taken_unix_ms]
 
 
 def outlives_host(volume: Volume) -> bool:
@@ -71,9 +71,13 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
     claim.revoked = False
     for plugin in node.description.storage.plugins:
         if plugin.name == volume.storage.plugin:
-            others = [each for each in claim.csi_node_ids if each != plugin.node_id]
+            others = [csi_node_id for csi_node_id in claim.csi_node_ids if csi_node_id != plugin.node_id]
             claim.csi_node_ids[:] = [*others, plugin.node_id][-CSI_NODES_MAX:]
-            claim.csi_detached_ids[:] = [each for each in claim.csi_detached_ids if each in claim.csi_node_ids[:-1]]
+            claim.csi_detached_ids[:] = [
+                csi_detached_id
+                for csi_detached_id in claim.csi_detached_ids
+                if csi_detached_id in claim.csi_node_ids[:-1]
+            ]
     if (copy := copy_on(volume, node.meta.id)) is not None:
         volume.copies.remove(copy)
     volume.node_id = node.meta.id
@@ -107,8 +111,8 @@ def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
     if volume.storage.driver != CSI:
         volume.copies.add(id=new_id(), node_id=volume.node_id, pool=volume.pool)
         volume.ClearField("source")
-    for each in volume.copies:
-        each.discard = True
+    for copy in volume.copies:
+        copy.discard = True
     volume.node_id = ""
     volume.pool = ""
     volume.created = False

@@ -18,11 +18,11 @@ from raft.store import Store
 def allowed_hosts(address: ClusterAddress) -> Callable[[objects.Node], bool]:
     """Returns a predicate for the hosts that meet the address's constraints."""
     needed = constraints.parse_all(address.constraints)
-    return lambda node: all(each.allows(node) for each in needed)
+    return lambda node: all(constraint.allows(node) for constraint in needed)
 
 
 def proxy_fails(node: objects.Node) -> bool:
-    return any(each.kind == PROXY for each in node.conditions)
+    return any(condition.kind == PROXY for condition in node.conditions)
 
 
 def is_private(ip: str) -> bool:

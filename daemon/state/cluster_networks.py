@@ -26,7 +26,7 @@ class ClusterNetworks:
     def __contains__(self, host: str) -> bool:
         """Returns whether `host`, written as in a URL, is such an address. Names are not resolved."""
         address = address_in(host)
-        inside = address is not None and any(address in each for each in self._networks)
+        inside = address is not None and any(address in network for network in self._networks)
         return inside or is_loopback(host) or is_metadata(host)
 
 

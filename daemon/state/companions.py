@@ -46,7 +46,7 @@ def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.N
     if owner is None or owner.removing:
         return f"there is no service {name}, whose {shared} it shares"
     tasks = draft.tasks_of(owner.meta.id, (task.slot,))
-    found = newest_running(each for each in tasks if each.node_id in nodes)
+    found = newest_running(other for other in tasks if other.node_id in nodes)
     if found is not None:
         return found
     if task.slot not in slots_of(owner, hosts_of_slots(draft.store, (task.slot,), nodes), tasks):
@@ -56,8 +56,8 @@ def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.N
 
 def newest_running(tasks: Iterator[objects.Task]) -> objects.Task | None:
     """Returns the newest running task among those of one slot, preferring a ready one."""
-    running = [each for each in tasks if alive(each) and each.status.state == objects.TASK_STATE_RUNNING]
-    return max(running, key=lambda each: (serving(each), each.generation, *age_key(each)), default=None)
+    running = [task for task in tasks if alive(task) and task.status.state == objects.TASK_STATE_RUNNING]
+    return max(running, key=lambda task: (serving(task), task.generation, *age_key(task)), default=None)
 
 
 def leave_reason(draft: Draft, task: objects.Task) -> str:

@@ -21,17 +21,17 @@ def cordons_of(node: objects.Node) -> list[objects.Cordon]:
 
 def set_cordon(node: objects.Node, cordon: objects.Cordon) -> None:
     """Adds the cordon to `node` in place, replacing any of the same holder."""
-    _keep(node, [*(each for each in cordons_of(node) if each.holder != cordon.holder), cordon])
+    _keep(node, [*(existing for existing in cordons_of(node) if existing.holder != cordon.holder), cordon])
 
 
 def remove_cordon(node: objects.Node, holder: str) -> None:
     """Removes the holder's cordon from `node` in place."""
-    _keep(node, [each for each in cordons_of(node) if each.holder != holder])
+    _keep(node, [cordon for cordon in cordons_of(node) if cordon.holder != holder])
 
 
 def is_temporarily_cordoned(node: objects.Node) -> bool:
     """Returns whether the host is cordoned only temporarily, so that tasks wait for their data on it."""
-    return any(each.temporary for each in cordons_of(node))
+    return any(cordon.temporary for cordon in cordons_of(node))
 
 
 def _keep(node: objects.Node, cordons: list[objects.Cordon]) -> None:
@@ -42,4 +42,4 @@ def _keep(node: objects.Node, cordons: list[objects.Cordon]) -> None:
 
 
 def _strictest(cordons: Iterable[objects.Cordon]) -> objects.Availability.ValueType:
-    return max((each.availability for each in cordons), default=objects.AVAILABILITY_ACTIVE)
+    return max((cordon.availability for cordon in cordons), default=objects.AVAILABILITY_ACTIVE)

@@ -81,18 +81,20 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
     keys = {key for key, spec in app.volumes.items() if not spec.external}
     if not keys or table.by("app", (tenant, app.name)):
         return
-    for other in sorted({each.app for each in table if each.meta.tenant == tenant and each.meta.name in keys} - {""}):
-        volumes = [each for each in table.by("app", (tenant, other)) if not in_trash(each)]
-        names = {_stem(each.meta.name) or each.meta.name for each in volumes}
+    for other in sorted(
+        {volume.app for volume in table if volume.meta.tenant == tenant and volume.meta.name in keys} - {""}
+    ):
+        volumes = [volume for volume in table.by("app", (tenant, other)) if not in_trash(volume)]
+        names = {_stem(volume.meta.name) or volume.meta.name for volume in volumes}
         running = store.table(App).unique("name", (tenant, other))
         if running is not None:
             same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
-            services = {each.meta.name for each in store.table(Service).by("app", (tenant, other))}
+            services = {service.meta.name for service in store.table(Service).by("app", (tenant, other))}
             same = same or (services == app.services.keys() and keys <= names)
             same = same and not running.lifetime_ms
         else:  # nothing says where it came from
             same = keys <= names or names <= keys
-        if same and (filled := sorted(full_name(each) for each in volumes if _has_data(each))):
+        if same and (filled := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
             new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
             yield (
                 f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
@@ -107,7 +109,9 @@ def left_in_default(store: Store, tenant: str, app: control.AppSpec) -> Iterator
     table = unfiltered(store).table(Volume)
     if tenant == DEFAULT_TENANT or not app.volumes or table.by("app", (tenant, app.name)):
         return
-    if filled := sorted(full_name(each) for each in table.by("app", (DEFAULT_TENANT, app.name)) if _has_data(each)):
+    if filled := sorted(
+        full_name(volume) for volume in table.by("app", (DEFAULT_TENANT, app.name)) if _has_data(volume)
+    ):
         yield (
             f"app {app.name} starts with empty volumes in tenant {tenant}, and tenant default has data in "
             f"{_format_volume(filled)}; to move them, use `fairway volume export` and `fairway volume import`"
@@ -121,7 +125,9 @@ class _Change:
         self._app = app
         self._specs = specs
         services = store.table(Service).by("app", (tenant, app))
-        self._before = {each.meta.name: each for each in services if not each.removing and not each.spec.job.once}
+        self._before = {
+            service.meta.name: service for service in services if not service.removing and not service.spec.job.once
+        }
         self._removed = sorted(self._before.keys() - specs.keys()) if whole_app else []
         self._whole_app = whole_app
         self._named: set[str] = set()  # volumes that a warning has named
@@ -129,8 +135,8 @@ class _Change:
     def warnings(self) -> Iterator[str]:
         added: list[tuple[str, str, _Data]] = []
         for name, old, new in self._changed_mounts():
-            yield from (each.message for each in self._lost_by(name, old, new))
-            known = {each.key for each in old.values()}
+            yield from (loss.message for loss in self._lost_by(name, old, new))
+            known = {old_data.key for old_data in old.values()}
             fresh = {target: data for target, data in new.items() if target not in old and data.key not in known}
             added += [(name, target, data) for target, data in fresh.items()]
         if self._whole_app and added:
@@ -163,7 +169,7 @@ class _Change:
         if next(unused_data.all_unused(self._store), None) is None:
             return
         mounts = (data for name, spec in self._specs.items() for data in self._mounts(name, spec).values())
-        for volume in sorted({each for data in mounts for each in data.volumes}):
+        for volume in sorted({volume for data in mounts for volume in data.volumes}):
             app, _, name = volume.rpartition("/")
             if found := unused_data.named(self._store, self._tenant, app, name):
                 places = unused_data.places_text(found)
@@ -173,11 +179,11 @@ class _Change:
     def _renamed_from(self, spec: ServiceSpec) -> Service | None:
         """Returns a removed service that has one of a new service's volumes."""
         removed = (self._before[name] for name in self._removed)
-        return next((each for each in removed if {*named_volumes(each.spec)} & {*named_volumes(spec)}), None)
+        return next((service for service in removed if {*named_volumes(service.spec)} & {*named_volumes(spec)}), None)
 
     def _removed_mounts(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
         """Returns the mounts of removed services at a new service's targets: it may be one of them, renamed."""
-        old = (each for name in self._removed for each in self._mounts(name, self._before[name].spec).items())
+        old = (mount for name in self._removed for mount in self._mounts(name, self._before[name].spec).items())
         return {target: data for target, data in old if target in new and data.key not in self._kept}
 
     @cached_property
@@ -205,27 +211,27 @@ class _Change:
         slots = self._slots(spec)
         left = {*self._slots(before.spec)} - {*slots}
         if left and slots and has_own_volumes(spec) and has_own_volumes(before.spec):
-            sources = sorted({each.source for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME})
+            sources = sorted({mount.source for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME})
             unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
-            if names := [full_name(each) for each in unused if each is not None and _has_data(each)]:
+            if names := [full_name(volume) for volume in unused if volume is not None and _has_data(volume)]:
                 yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
     def _unmounted_data_warnings(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
         """Warns about new mounts beside unused volumes, as when the file was changed while the app was down."""
-        mounts = [(spec, each) for spec in self._specs.values() for each in spec.container.mounts]
+        mounts = [(spec, mount) for spec in self._specs.values() for mount in spec.container.mounts]
         used = {
             (mount.source, has_own_volumes(spec))
             for spec, mount in mounts
             if mount.kind == Mount.KIND_VOLUME and mount.source not in spec.external_volumes
         }
-        by_id = {each for spec in self._specs.values() for each in spec.external_volumes.values()}
+        by_id = {volume for spec in self._specs.values() for volume in spec.external_volumes.values()}
         unused = sorted(
-            full_name(each)
-            for each in self._store.table(Volume).by("app", (self._tenant, self._app))
-            if _has_data(each) and not in_trash(each) and each.meta.id not in by_id
-            if not {(each.meta.name, False), (_stem(each.meta.name), True)} & used
+            full_name(volume)
+            for volume in self._store.table(Volume).by("app", (self._tenant, self._app))
+            if _has_data(volume) and not in_trash(volume) and volume.meta.id not in by_id
+            if not {(volume.meta.name, False), (_stem(volume.meta.name), True)} & used
         )
-        if unused := [each for each in unused if each not in self._named]:
+        if unused := [volume_name for volume_name in unused if volume_name not in self._named]:
             for name, target, data in added:
                 if data.volumes or data.filled or data.anonymous:
                     empty = "" if data.filled else ", which starts empty"
@@ -234,7 +240,7 @@ class _Change:
                     )
 
     def _mounts(self, service: str, spec: ServiceSpec) -> dict[str, _Data]:
-        found = {posixpath.normpath(each.target): self._data(service, spec, each) for each in spec.container.mounts}
+        found = {posixpath.normpath(mount.target): self._data(service, spec, mount) for mount in spec.container.mounts}
         return dict(sorted(found.items()))
 
     def _data(self, service: str, spec: ServiceSpec, mount: Mount) -> _Data:
@@ -248,8 +254,8 @@ class _Change:
                 path = posixpath.normpath(mount.source)
                 return _Data((mount.kind, path), f"{path} of the host", mount.source.rstrip("/") in data_mounts(spec))
             case Mount.KIND_REMOTE:
-                servers = sorted(each for each in mount.options if each.startswith(_SERVER_OPTIONS))
-                description = " ".join(["network volume", mount.source, *(f"({each})" for each in servers)])
+                servers = sorted(option for option in mount.options if option.startswith(_SERVER_OPTIONS))
+                description = " ".join(["network volume", mount.source, *(f"({server})" for server in servers)])
                 return _Data((mount.kind, mount.source, *servers), description, filled=True)
         return _Data((mount.kind,), "a tmpfs" if mount.kind == Mount.KIND_TMPFS else "files of the project")
 
@@ -257,13 +263,13 @@ class _Change:
         own = has_own_volumes(spec)
         names = [f"{mount.source}.{slot}" for slot in sorted(self._slots(spec)) or [1]] if own else [mount.source]
         stored = {name: self._volume(spec, name) for name in names}
-        volumes = tuple(full_name(each) if each else f"{self._app}/{name}" for name, each in stored.items())
+        volumes = tuple(full_name(volume) if volume else f"{self._app}/{name}" for name, volume in stored.items())
         subpath = posixpath.normpath(mount.subpath)
         description = _format_volume(volumes) + (" (one for each host)" if own and is_global(spec) else "")
         return _Data(
             (mount.kind, mount.source if own else volumes, own and is_global(spec), subpath),
             f"{subpath} in {description}" if mount.subpath else description,
-            any(each is not None and _has_data(each) for each in stored.values()),
+            any(volume is not None and _has_data(volume) for volume in stored.values()),
             volumes,
         )
 
@@ -278,7 +284,7 @@ class _Change:
         """Returns whether the service has kept data in an anonymous volume below that mount point."""
         before = self._before.get(service)
         volumes = of_service(Draft(self._store, 0, str), before) if before is not None else ()
-        return any(each.anonymous.target.startswith(f"{target}/") for each in volumes)
+        return any(volume.anonymous.target.startswith(f"{target}/") for volume in volumes)
 
 
 def _has_data(volume: Volume) -> bool:

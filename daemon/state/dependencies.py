@@ -47,8 +47,10 @@ def all_dependencies(service: objects.Service) -> list[objects.Dependency]:
 
 def migrations_of(services: Mapping[str, objects.Service]) -> set[str]:
     """Returns the names of those of an app's services for whose completion another one waits."""
-    dependencies = (each for service in services.values() for each in service.spec.depends_on)
-    return {each.service for each in dependencies if each.condition == each.CONDITION_COMPLETED} & services.keys()
+    dependencies = (dependency for service in services.values() for dependency in service.spec.depends_on)
+    return {
+        dependency.service for dependency in dependencies if dependency.condition == dependency.CONDITION_COMPLETED
+    } & services.keys()
 
 
 def has_completed(service: objects.Service, tasks: Sequence[objects.Task]) -> bool:
@@ -76,7 +78,11 @@ def unfinished_migrations(services: Mapping[str, objects.Service], tasks_of: Tas
 def is_awaited(name: str, specs: Iterable[objects.ServiceSpec]) -> bool:
     """Returns whether one of the specs waits for the service of this name to complete."""
     completed = objects.Dependency.CONDITION_COMPLETED
-    return any((each.service, each.condition) == (name, completed) for spec in specs for each in spec.depends_on)
+    return any(
+        (dependency.service, dependency.condition) == (name, completed)
+        for spec in specs
+        for dependency in spec.depends_on
+    )
 
 
 def started_generations(service: objects.Service, tasks: Iterable[objects.Task]) -> frozenset[int]:

@@ -26,11 +26,13 @@ class Domains:
         self._app = app
         self._tenant = isolated_tenant(store, tenant)
         self._reserved = app_domains(self._tenant) if self._tenant is not None else {}
-        self._foreign = [domain for each in other_isolated_tenants(store, tenant) for domain in each.domains]
+        self._foreign = [domain for other in other_isolated_tenants(store, tenant) for domain in other.domains]
         services = _routed(store, tenant)
         named = caller_view(store).table(objects.Service)
-        self._own = _by_host(each for each in services if each.app == app)
-        self._protected = _by_host(each for each in services if each.app != app and each.meta.id not in named)
+        self._own = _by_host(service for service in services if service.app == app)
+        self._protected = _by_host(
+            service for service in services if service.app != app and service.meta.id not in named
+        )
 
     def check(self, route: Route, host: str, where: str) -> None:
         """Raises Refused (DENIED) if the app may not serve this host name with this route."""
@@ -60,21 +62,25 @@ class Domains:
         served_as = next((name for name in names_covering(host) if name in self._own or name in self._protected), "")
         theirs = self._protected.get(served_as, [])
         own = self._own.get(host, [])
-        if not theirs or any(match_of(each) == match_of(route) for each in own):
+        if not theirs or any(match_of(existing) == match_of(route) for existing in own):
             return False
         if served_as.startswith("*.") and not host.startswith("*") and all(map(_is_not_found, theirs)):
             return False  # it only holds a certificate for names that others serve
         path = route.exact_path or route.path
-        prefixes = [each.path.rstrip("/") for each in own if _is_plain_prefix(each) and _is_below(path, each.path)]
+        prefixes = [
+            existing.path.rstrip("/")
+            for existing in own
+            if _is_plain_prefix(existing) and _is_below(path, existing.path)
+        ]
         if route.path_pattern or route.HasField("tcp") or not prefixes:
             return True
         # Below its own prefix it may add routes, unless the other app has a more specific one there.
         longest = max(prefixes, key=len)
         return any(
             bool(route.exact_path)
-            if each.path_pattern
-            else _is_below(path, other := each.exact_path or each.path) and _is_below(other, longest)
-            for each in theirs
+            if other_route.path_pattern
+            else _is_below(path, other := other_route.exact_path or other_route.path) and _is_below(other, longest)
+            for other_route in theirs
         )
 
     def _changes_tls(self, route: Route, host: str) -> bool:
@@ -83,7 +89,7 @@ class Domains:
         if not route.HasField("tls") or not any(host in names_covering(name)[:2] for name in self._protected):
             return False
         known = (*self._own.get(host, ()), *self._protected.get(host, ()))
-        return all(tls_source(each) != tls_source(route) for each in known)
+        return all(tls_source(existing) != tls_source(route) for existing in known)
 
 
 def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
@@ -107,7 +113,11 @@ def _reserved_for(reserved: Mapping[str, str], host: str) -> str:
 
 def _routed(store: Store, tenant: str) -> list[objects.Service]:
     services = unfiltered(store).table(objects.Service)
-    return [each for each in services if each.meta.tenant == tenant and each.spec.http.routes and not each.removing]
+    return [
+        service
+        for service in services
+        if service.meta.tenant == tenant and service.spec.http.routes and not service.removing
+    ]
 
 
 def _routes(service: objects.Service) -> Iterator[tuple[str, Route]]:

@@ -94,7 +94,9 @@ class Draft:
         """Returns the space that all tenants' volumes have reserved. A plan that places a volume counts it here."""
         others = () if unfiltered(self.store) is self.store else unfiltered(self.store).table(objects.Volume)
         own = self.store.table(objects.Volume)
-        granted = {each.meta.name: each.pools for each in unfiltered(self.store).table(objects.Tenant) if each.isolated}
+        granted = {
+            tenant.meta.name: tenant.pools for tenant in unfiltered(self.store).table(objects.Tenant) if tenant.isolated
+        }
         volumes = chain(self.volumes(), (volume for volume in others if volume.meta.id not in own))
         return Pools(volumes, granted, is_rehearsal(self.store))
 
@@ -215,7 +217,7 @@ class Draft:
     def changed(self, message: type[M]) -> dict[str, M | None]:
         """Returns the objects that the plan has edited, created or deleted (None) so far, by id."""
         name = message.__name__
-        found: dict[str, Any] = {key[1]: each for key, each in self._changed.items() if key[0] == name}
+        found: dict[str, Any] = {key[1]: stored for key, stored in self._changed.items() if key[0] == name}
         return found
 
     def tasks_of(self, service_id: str, slots: Iterable[int] | None = None) -> list[objects.Task]:
@@ -245,7 +247,7 @@ class Draft:
         """Returns the transaction of everything that differs from the store, in the order of the changes."""
         builder = TransactionBuilder().needs(self._level)
         everything = unfiltered(self.store)
-        referred = {each.revision_id for each in self._changed.values() if type(each) is objects.Task}
+        referred = {stored.revision_id for stored in self._changed.values() if type(stored) is objects.Task}
         for (name, identifier), after in self._changed.items():
             if type(after) is objects.TaskRevision and identifier not in referred:
                 continue
@@ -276,7 +278,7 @@ class Draft:
             if before[0] is not None and content is not None:  # in place: earlier steps may still hold the object
                 before[0].CopyFrom(content)
         for row in self._created.values():
-            row[:] = [each for each in row if each[0] in self._changed]
+            row[:] = [edit for edit in row if edit[0] in self._changed]
 
     def _require_committable(self) -> None:
         transaction = self.builder().build("", "", 0)

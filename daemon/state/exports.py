@@ -33,15 +33,17 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
     isolated = isolated_tenants(store)
     policies = Policies(map(policy_value, store.table(objects.Policy)), isolated)
     found = []
-    for frontend in filter(None, (frontend_of(store, each) for each in services)):
-        stored = filter(None, (store.get(objects.Network, each) for each in frontend.networks))
-        entry = entry_for(frontend, region, policies, {each.meta.id: network_value(each) for each in stored})
+    for frontend in filter(None, (frontend_of(store, service) for service in services)):
+        stored = filter(None, (store.get(objects.Network, network_id) for network_id in frontend.networks))
+        entry = entry_for(frontend, region, policies, {service.meta.id: network_value(service) for service in stored})
         entry.isolated = entry.tenant in isolated
         found += [entry] if entry.ports else []
     # A report that is too large would be refused whole, so the largest entries give way.
-    found.sort(key=lambda each: (each.ByteSize(), name_of(each)))
-    sizes = itertools.accumulate(each.ByteSize() for each in found)
-    return sorted((each for each, size in zip(found, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of)
+    found.sort(key=lambda export: (export.ByteSize(), name_of(export)))
+    sizes = itertools.accumulate(export.ByteSize() for export in found)
+    return sorted(
+        (export for export, size in zip(found, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of
+    )
 
 
 def entry_for(frontend: objects.Frontend, region: str, policies: Policies, networks: Networks) -> RegionExport:
@@ -61,7 +63,7 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
 
 def usable_exports(entries: Iterable[RegionExport]) -> list[RegionExport]:
     """Returns the well-formed entries of a peer's catalogue, without duplicates."""
-    found = {name_of(each): each for each in entries if _is_well_formed(each)}
+    found = {name_of(entry): entry for entry in entries if _is_well_formed(entry)}
     return [found[name] for name in sorted(found)[:EXPORTS_MAX]]
 
 

@@ -33,7 +33,7 @@ def exposed_address(store: Store, cluster: objects.Cluster, node: objects.Node) 
     if zone_of(node) not in zones_of(store):
         return ""
     public = (node, *store.table(objects.Node).where(_is_on_internet))
-    return next((each.address for each in public if zone_of(each) == zone_of(node) and _is_on_internet(each)), "")
+    return next((other.address for other in public if zone_of(other) == zone_of(node) and _is_on_internet(other)), "")
 
 
 def _is_on_internet(node: objects.Node) -> bool:

@@ -39,10 +39,10 @@ def waits_for_holder(
     """Returns a message naming a stopping task that still has `task`'s data open; empty if there is none."""
     mounts: dict[str, Mounts] = {}  # by task
 
-    def mounts_of(each: objects.Task, volume: objects.Volume) -> Sequence[objects.Mount]:
-        if each.meta.id not in mounts:
-            mounts[each.meta.id] = _mounts(draft, each)
-        return mounts[each.meta.id].get(volume.meta.id, ())
+    def mounts_of(mounting_task: objects.Task, volume: objects.Volume) -> Sequence[objects.Mount]:
+        if mounting_task.meta.id not in mounts:
+            mounts[mounting_task.meta.id] = _mounts(draft, mounting_task)
+        return mounts[mounting_task.meta.id].get(volume.meta.id, ())
 
     stopping = {
         node_id: list(_stopping(draft, draft.store.table(objects.Task).by("node", node_id), task, nodes))
@@ -73,7 +73,7 @@ def data_host(
 ) -> tuple[str, objects.Task | None]:
     """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
     that still holds the data. `anonymous` has the volumes that are available to it."""
-    places = [(each.node_id, holder_of(draft, each)) for each in anonymous]
+    places = [(volume.node_id, holder_of(draft, volume)) for volume in anonymous]
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is not None and has_local_mounts(before):
         places.append((before.node_id, None if gone(before) else before))
@@ -125,7 +125,9 @@ def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
 def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
     """Returns the newest of the slot's earlier tasks that was started."""
     tasks = draft.tasks_of(task.service_id, (task.slot,))
-    ran = [each for each in tasks if each.meta.id != task.meta.id and assigned(each) and each.status.started_unix_ms]
+    ran = [
+        other for other in tasks if other.meta.id != task.meta.id and assigned(other) and other.status.started_unix_ms
+    ]
     return max(ran, key=age_key, default=None)
 
 
@@ -133,8 +135,8 @@ def _stopping(
     draft: Draft, stored: Iterable[objects.Task], task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> Iterable[objects.Task]:
     """Yields the tasks that were told to stop and are not yet cleaned up, on hosts that are up."""
-    for each in stored:
-        other = draft.get(objects.Task, each.meta.id)
+    for stored_task in stored:
+        other = draft.get(objects.Task, stored_task.meta.id)
         if other is None or wanted(other) or gone(other) or other.meta.id == task.meta.id:
             continue
         node = nodes.get(other.node_id)

@@ -23,12 +23,12 @@ def listener_at(node: objects.Node, port: HostPort) -> objects.HostListener | No
     protocol, number, address = port
     if address and not _has_address(node, address):
         return None
-    for each in node.description.listeners:
-        if (each.protocol, each.port) != (protocol, number):
+    for listener in node.description.listeners:
+        if (listener.protocol, listener.port) != (protocol, number):
             continue
         # A listener on the loopback blocks only a port that is published at that address.
-        if not each.address or each.address == address or (not address and not _is_loopback(each.address)):
-            return each
+        if not listener.address or listener.address == address or (not address and not _is_loopback(listener.address)):
+            return listener
     return None
 
 
@@ -47,9 +47,11 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
             if not port.published:
                 continue
             asked = host_port(port)
-            found = [(node, each) for node in nodes if (each := listener_at(node, asked)) is not None]
-            found = [(node, each) for node, each in found if _service_of(store, each) not in own]
-            found = [(node, each) for node, each in found if each.program != PROXY_PROGRAM]  # routes.py decides
+            found = [(node, listener) for node in nodes if (listener := listener_at(node, asked)) is not None]
+            found = [(node, listener) for node, listener in found if _service_of(store, listener) not in own]
+            found = [
+                (node, listener) for node, listener in found if listener.program != PROXY_PROGRAM
+            ]  # routes.py decides
             if found and (port.mode != objects.PortSpec.MODE_HOST or len(found) == len(nodes)):
                 raise _refused(store, name, asked, found)
 
@@ -74,7 +76,7 @@ def program_of(store: Store, node: objects.Node, listener: objects.HostListener)
 def _refused(
     store: Store, name: str, port: HostPort, found: list[tuple[objects.Node, objects.HostListener]]
 ) -> Refused:
-    programs = sorted({program_of(store, node, each) for node, each in found})
+    programs = sorted({program_of(store, node, listener) for node, listener in found})
     hosts = names_text(sorted(node.meta.name for node, _ in found), "hosts", NAMES_SHOWN_MAX)
     verb = "listens" if len(programs) == 1 else "listen"
     return Refused(

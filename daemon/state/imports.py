@@ -32,7 +32,7 @@ def gateways_of(region: Region) -> list[str]:
     reported = list(region.report.gateway_addresses)
     if not reported or any(map(is_on_internet, reported)):
         return reported
-    given = (address_in(each.host) for each in region.fixed_addresses if is_on_internet(each.host))
+    given = (address_in(address.host) for address in region.fixed_addresses if is_on_internet(address.host))
     return [*dict.fromkeys(map(str, given)), *reported]
 
 
@@ -55,7 +55,7 @@ def region_items(store: Store) -> dict[str, HostItem]:
             name=name,
             cluster_id=region.cluster_id,
             ca_pem=report.ca_pem.decode(),
-            gateways=[PeerGateway(address=each, port=GATEWAY_PORT) for each in gateways_of(region)],
+            gateways=[PeerGateway(address=gateway, port=GATEWAY_PORT) for gateway in gateways_of(region)],
             round_trip_ms=region.round_trip_ms,
         )
         items.append(HostItem(key=f"region/{region.meta.id}", region=peer))
@@ -80,4 +80,4 @@ def plan_import_addresses(draft: Draft) -> None:
 
 
 def _leases(store: Store) -> dict[str, objects.Lease]:
-    return {each.holder_id: each for each in store.table(objects.Lease).by("kind", IMPORT_VIP)}
+    return {lease.holder_id: lease for lease in store.table(objects.Lease).by("kind", IMPORT_VIP)}

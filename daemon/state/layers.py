@@ -81,17 +81,17 @@ def layer_owner(draft: Draft, task: Task, image_digest: str) -> Task | None:
         # Its start may have derived files from the mounted ones.
         return is_worth_keeping(other.status, task.attempt) and _mounted_files(other) == _mounted_files(task)
 
-    earlier = [each for each in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(each)]
+    earlier = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(other)]
     if not earlier or feature_level_of(draft.store) < LAYER_LEVEL:
         return None
-    same = (each for each in earlier if _is_same_container(draft, each, task))
-    owners = (each for each in same if each.image_digest == image_digest and may_leave_layer(each))
+    same = (other for other in earlier if _is_same_container(draft, other, task))
+    owners = (other for other in same if other.image_digest == image_digest and may_leave_layer(other))
     return max(owners, key=age_key, default=None)
 
 
 def _mounted_files(task: Task) -> list[str]:
     container = spec_of(task).container
-    return [*(each.shipped.digest for each in container.mounts), *(each.file_id for each in container.files)]
+    return [*(mount.shipped.digest for mount in container.mounts), *(file.file_id for file in container.files)]
 
 
 def take_layer(draft: Draft, task: Task) -> None:
@@ -106,9 +106,9 @@ def take_layer(draft: Draft, task: Task) -> None:
 def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
     """Gives up the layers of slots in which a later task works without them. Data that Compose would have kept
     become a volume."""
-    if not (owners := [each for each in tasks if gone(each) and each.status.written and not wanted(each)]):
+    if not (owners := [task for task in tasks if gone(task) and task.status.written and not wanted(task)]):
         return
-    working = {each.slot: each for each in tasks if serving(each) or (wanted(each) and done_well(each))}
+    working = {task.slot: task for task in tasks if serving(task) or (wanted(task) and done_well(task))}
     for owner in owners:
         if owner.slot in working and not draft.full:
             edited = draft.edit(owner)

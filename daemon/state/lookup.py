@@ -33,7 +33,7 @@ def find_tenant(store: Store, name: str) -> objects.Tenant:
     table = store.table(objects.Tenant)
     tenant = table.unique("name", name)
     if tenant is None:
-        hint = did_you_mean(name, (each.meta.name for each in table))
+        hint = did_you_mean(name, (tenant.meta.name for tenant in table))
         raise Refused(f"there is no tenant {name[:64]!r}{hint}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
     return tenant
 
@@ -141,7 +141,7 @@ def find_tasks_of_one_app(store: Store, target: str) -> list[objects.Task]:
 
 
 def require_one_app(name: str, found: Iterable[objects.Service | objects.Task]) -> None:
-    if len(apps := {each.app for each in found}) > 1:
+    if len(apps := {match.app for match in found}) > 1:
         raise Refused(several_apps_text(name, apps))
 
 
@@ -156,7 +156,7 @@ def running_task(store: Store, target: str) -> objects.Task:
 
 
 def _require_one_tenant(name: str, found: Iterable[objects.App | objects.Service | objects.Task]) -> None:
-    if len(tenants := sorted({each.meta.tenant for each in found})) > 1:
+    if len(tenants := sorted({match.meta.tenant for match in found})) > 1:
         raise Refused(f"{name!r} exists in several tenants ({', '.join(tenants)}); choose one with --tenant")
 
 
@@ -187,7 +187,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
     if found:
         return found[0]
     services = list(caller_view(store).table(objects.Service))
-    if any(text == f"{each.app}/{each.meta.name}" and each.spec.HasField("policy") for each in services):
+    if any(text == f"{service.app}/{service.meta.name}" and service.spec.HasField("policy") for service in services):
         raise Refused(
             f"the policy {text} is in the Compose file of its app: change it there and deploy again", Kind.NOT_POSSIBLE
         )
@@ -196,13 +196,13 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
     """Finds a volume by id, APP/NAME or external name or, unless `exact`, by a unique NAME. Raises Refused."""
-    volumes = [(full_name(each), each) for each in caller_view(store).table(objects.Volume) if is_listed(each)]
+    volumes = [(full_name(volume), volume) for volume in caller_view(store).table(objects.Volume) if is_listed(volume)]
     for means in (
-        lambda name, each: text in (name, each.meta.id),
-        lambda _, each: text == (each.shared_name or f"{each.app}_{each.meta.name}"),
-        lambda _, each: text == each.meta.name and not exact,
+        lambda name, volume: text in (name, volume.meta.id),
+        lambda _, volume: text == (volume.shared_name or f"{volume.app}_{volume.meta.name}"),
+        lambda _, volume: text == volume.meta.name and not exact,
     ):
-        found = [(name, each) for name, each in volumes if means(name, each)]  # type: ignore[no-untyped-call]
+        found = [(name, volume) for name, volume in volumes if means(name, volume)]  # type: ignore[no-untyped-call]
         if len(found) > 1:
             raise Refused(f"{text!r} may be volume {' or '.join(sorted(name for name, _ in found)[:5])}; name one")
         if found:

@@ -54,7 +54,7 @@ def abandon_failed_move(draft: Draft, newest: objects.Task, older: Sequence[obje
     stop_task(draft, newest, f"it does not move: {why}")
     for cluster in draft.store.table(objects.Cluster):
         known = draft.edit(cluster).rebalancing.given_up
-        kept = [each for each in known if each.service_id != newest.service_id][-GIVEN_UP_MAX + 1 :]
+        kept = [other for other in known if other.service_id != newest.service_id][-GIVEN_UP_MAX + 1 :]
         del known[:]
         known.extend(kept)
         known.add(service_id=newest.service_id, unix_ms=draft.now_unix_ms)

@@ -90,7 +90,7 @@ def dependent_migration(draft: Draft, service: Service) -> Task | None:
     """Returns a migration at work that depends on this service, as on its database."""
     for _, task in migrations_at_work(draft, service.meta.tenant, service.app):
         services = draft.store.table(Service).by("app", (service.meta.tenant, service.app))
-        needs = needs_of([(task.service, spec_of(task)), *((each.meta.name, each.spec) for each in services)])
+        needs = needs_of([(task.service, spec_of(task)), *((other.meta.name, other.spec) for other in services)])
         if service.meta.name in dependencies_of(task.service, needs):
             return task
     return None
@@ -121,5 +121,9 @@ def _app_if_finite(service: Service) -> list[tuple[str, str]]:
 
 
 def _awaited(service: Service) -> list[tuple[str, str, str]]:
-    names = (each.service for each in service.spec.depends_on if each.condition == each.CONDITION_COMPLETED)
+    names = (
+        dependency.service
+        for dependency in service.spec.depends_on
+        if dependency.condition == dependency.CONDITION_COMPLETED
+    )
     return [(service.meta.tenant, service.app, name) for name in names]

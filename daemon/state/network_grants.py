@@ -32,8 +32,8 @@ class PortGrants:
         own = isolated_tenant(store, tenant)
         others = other_isolated_tenants(store, tenant)
         self._tenant = tenant
-        self._granted = None if own is None else [port_range(each) for each in own.port_ranges]
-        self._foreign = [port_range(each) for other in others for each in other.port_ranges]
+        self._granted = None if own is None else [port_range(port_text) for port_text in own.port_ranges]
+        self._foreign = [port_range(port_text) for other in others for port_text in other.port_ranges]
         self._of_cluster = _cluster_ports(store) if own is not None else set()
         self._of_routes = INGRESS_PORTS if own is not None or any(other.domains for other in others) else ()
 
@@ -43,9 +43,9 @@ class PortGrants:
             return "it is reserved for routes; give the service a route instead (x-fairway.http)"
         if (protocol, number) in self._of_cluster:
             return "the cluster itself uses it"
-        if any(number in each for each in self._foreign):
+        if any(number in ports for ports in self._foreign):
             return "it belongs to another tenant"
-        if self._granted is not None and not any(number in each for each in self._granted):
+        if self._granted is not None and not any(number in ports for ports in self._granted):
             return f"it is not a port of tenant {self._tenant}; {grant_hint(self._tenant, 'port-range', number)}"
         return ""
 
@@ -78,12 +78,12 @@ def check_address_grants(store: Store, tenant: str, specs: Mapping[str, objects.
         return
     own = isolated_tenant(store, tenant)
     foreign = [cidr for other in other_isolated_tenants(store, tenant) for cidr in other.addresses]
-    others = (each for each in unfiltered(store).table(objects.Service) if each.meta.tenant != tenant)
-    foreign += [text for each in others for text in each.spec.floating_addresses]
+    others = (service for service in unfiltered(store).table(objects.Service) if service.meta.tenant != tenant)
+    foreign += [text for other in others for text in other.spec.floating_addresses]
     for name, address in wanted:
         refusal = f"service {name} cannot have the floating address {address}"
-        if any(address in ipaddress.ip_network(each) for each in foreign):
+        if any(address in ipaddress.ip_network(cidr) for cidr in foreign):
             raise Refused(f"{refusal}: it belongs to another tenant", Kind.CONFLICT)
-        if own is not None and not any(address in ipaddress.ip_network(each) for each in own.addresses):
+        if own is not None and not any(address in ipaddress.ip_network(cidr) for cidr in own.addresses):
             hint = grant_hint(tenant, "address", address)
             raise Refused(f"{refusal}: it is not an address of tenant {tenant}; {hint}", Kind.DENIED)

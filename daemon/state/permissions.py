@@ -208,7 +208,9 @@ def all_limits(actor: str, now_unix_ms: int) -> list[Permission]:
 def confines(cluster: objects.Cluster) -> bool:
     """Returns whether tasks that name no AppArmor profile get Fairway's. In clusters that began without it, tasks
     may rely on having none, until an operator limits who may."""
-    return cluster.confined or any(each.kind == UNCONFINED and each.limit for each in cluster.permissions)
+    return cluster.confined or any(
+        permission.kind == UNCONFINED and permission.limit for permission in cluster.permissions
+    )
 
 
 def refused(
@@ -220,7 +222,7 @@ def refused(
 ) -> list[HostAccess]:
     """Returns the items of `asked` that a host does not allow. `own` is what its configuration allows; if None, the
     host has not reported that, and is left to check for itself whatever it could allow."""
-    here = [each for each in permissions if applies(each, asker, node_id)]
+    here = [permission for permission in permissions if applies(permission, asker, node_id)]
     own = own if asker.scope == ANY_SCOPE else objects.HostPermissions()
     return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
 
@@ -250,7 +252,7 @@ def scope_on(
     """Returns the permission scope of a task that is placed on this host. If limited callers can reach the task, the
     host must follow its symlinks only to paths that they may use."""
     tenant = task.meta.tenant
-    if tenant not in strictness and not any(each.delegated for each in permissions):
+    if tenant not in strictness and not any(permission.delegated for permission in permissions):
         return ANY_SCOPE
     asked = required_and_optional_access(spec_of(task).container)
     delegated = replace(Requester.of(task), scope=DELEGATED_SCOPE)
@@ -263,18 +265,18 @@ def required_and_optional_access(spec: objects.ContainerSpec) -> tuple[HostAcces
     """Returns `required_access` plus mounts of Docker's socket, which a task gets only if they are allowed."""
     binds = (mount for mount in spec.mounts if mount.kind == objects.Mount.KIND_BIND)
     sockets = (
-        HostAccess(MOUNT, clean_path(each.source), not each.read_only)
-        for each in binds
-        if is_docker_socket(each.source)
+        HostAccess(MOUNT, clean_path(bind.source), not bind.read_only)
+        for bind in binds
+        if is_docker_socket(bind.source)
     )
     return (*required_access(spec), *sockets)
 
 
 def _allowed(ask: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
-    same = [each for each in here if each.kind == ask.kind]
-    if ask.kind in LIMITED and not strict and not any(each.limit for each in same):
+    same = [permission for permission in here if permission.kind == ask.kind]
+    if ask.kind in LIMITED and not strict and not any(permission.limit for permission in same):
         return True
-    if any(not each.limit and _covers(each, ask) for each in same):
+    if any(not permission.limit and _covers(permission, ask) for permission in same):
         return True
     if own is None:
         return ask.kind in (*PATHS, HOST_NETWORK)

@@ -118,11 +118,11 @@ class Pools:
         if self._rehearsal:  # the disk is the original's, and attaching it would detach it there
             return _has("no CSI volumes in a rehearsal", f"`{END_COMMAND}`, if the original is off")
         name = volume.storage.plugin
-        plugin = next((each for each in node.description.storage.plugins if each.name == name), None)
+        plugin = next((plugin for plugin in node.description.storage.plugins if plugin.name == name), None)
         if plugin is None:
             return _has(f"no CSI driver {name}", "start it on {host}, and name it in storage.csi of fairwayd.toml")
         places = volume.csi.reachable_from
-        if places and not any(dict(each.segments).items() <= dict(plugin.topology).items() for each in places):
+        if places and not any(dict(place.segments).items() <= dict(plugin.topology).items() for place in places):
             return _has(f"no access to volume {volume.meta.name}, by its topology", "use a host in the volume's zone")
         if 0 < plugin.volumes_max <= self._counts[node.meta.id, f"{CSI}/{name}"]:
             return _has(f"as many volumes as {name} allows", "move volumes away from {host}")

@@ -46,7 +46,7 @@ def claims_role(task: objects.Task) -> bool:
 
 def takes_clients(task: objects.Task, claimants: Iterable[objects.Task]) -> bool:
     """Returns whether the service's name leads to the task while it is ready, given the `primaries` of the service."""
-    unrivalled = all(each.meta.id == task.meta.id for each in claimants)
+    unrivalled = all(claimant.meta.id == task.meta.id for claimant in claimants)
     return unrivalled and (task.status.primary or not has_primary_probe(spec_of(task)))
 
 
@@ -79,12 +79,12 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
     that its host is drained, so that no task there can take the role."""
     if not alive(task) or not spec_of(task).container.probes.primary.hand_over:
         return ""
-    others = [each for each in tasks if each.meta.id != task.meta.id]
+    others = [other for other in tasks if other.meta.id != task.meta.id]
     if task.hand_over_unix_ms:
         waits = not _has_successor(task, others)
     else:
-        staying = (each for each in others if each.slot <= service.spec.replicas)
-        able = (each for each in staying if serving(each) and not (leaves and each.node_id == task.node_id))
+        staying = (other for other in others if other.slot <= service.spec.replicas)
+        able = (other for other in staying if serving(other) and not (leaves and other.node_id == task.node_id))
         waits = claims_role(task) and not any(map(claims_role, others)) and any(True for _ in able)
     if not waits:
         return ""
@@ -99,8 +99,10 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
 
 def _has_successor(task: objects.Task, tasks: Iterable[objects.Task]) -> bool:
     """Returns whether another ready task has the role. One of a version without the probe is assumed to have it."""
-    others = (each for each in tasks if each.meta.id != task.meta.id and serving(each))
-    return any(each.status.primary or not (task.status.primary or has_primary_probe(spec_of(each))) for each in others)
+    others = (other for other in tasks if other.meta.id != task.meta.id and serving(other))
+    return any(
+        other.status.primary or not (task.status.primary or has_primary_probe(spec_of(other))) for other in others
+    )
 
 
 def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> str:

@@ -137,7 +137,7 @@ def requested_use(resources: objects.Resources) -> Use:
         resources.memory_reserved_bytes,
         resources.cpu_limit_millis,
         resources.memory_limit_bytes,
-        sum(each.count or len(each.names) or 1 for each in resources.devices),
+        sum(device.count or len(device.names) or 1 for device in resources.devices),
     )
 
 
@@ -199,7 +199,7 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
     own = objects.Volume(meta=objects.Meta(tenant=tenant, name=f"{template.meta.name}.0"), app=template.app)
     own.storage.CopyFrom(template.storage)
     written = written_bytes(draft.store.table(objects.Tenant).unique("name", tenant))
-    used, after = (written + disk_bytes(each, services) for each in (volumes, [*volumes, own]))
+    used, after = (written + disk_bytes(volume_list, services) for volume_list in (volumes, [*volumes, own]))
     return excess(tenant, quota, "disk_bytes", used, after)
 
 
@@ -214,8 +214,8 @@ def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.S
     }
     volumes = [*filter(is_named, volumes)]
     of_slots: Counter[tuple[str, str, str]] = Counter()
-    for each in volumes:
-        of_slots[each.meta.tenant, each.app, each.meta.name.rpartition(".")[0]] += _bytes_of(each)
+    for volume in volumes:
+        of_slots[volume.meta.tenant, volume.app, volume.meta.name.rpartition(".")[0]] += _bytes_of(volume)
 
     def counted(volume: objects.Volume) -> int:
         key = volume.meta.tenant, volume.app, volume.meta.name

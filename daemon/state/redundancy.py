@@ -15,15 +15,15 @@ NOT_REDUNDANT = "the cluster no longer survives the loss of a host"
 def add_voter_advice(nodes: Iterable[objects.Node]) -> str:
     """Returns how to add a host that may vote: by promoting the most suitable worker, or else by a join."""
     known = list(nodes)
-    zones = {zone_of(each) for each in known if each.role == objects.NODE_ROLE_VOTER}
+    zones = {zone_of(node) for node in known if node.role == objects.NODE_ROLE_VOTER}
 
     def drawbacks(node: objects.Node) -> tuple[bool, bool, bool, bool, str]:
         hidden = not node.public_address and zone_of(node) not in zones
         leaves = node.availability == objects.AVAILABILITY_DRAINING or bool(node.remove_after_ms)
         return node.state != objects.NODE_STATE_READY, hidden, bool(node.reserved_for), leaves, node.meta.name
 
-    up = (each for each in known if each.state != objects.NODE_STATE_DOWN)
-    if worker := min((each for each in up if each.role == objects.NODE_ROLE_WORKER), key=drawbacks, default=None):
+    up = (node for node in known if node.state != objects.NODE_STATE_DOWN)
+    if worker := min((other for other in up if other.role == objects.NODE_ROLE_WORKER), key=drawbacks, default=None):
         return f"make a worker a voter with `fairway host promote {worker.meta.name}`"
     return "join a host with a token from `fairway host token create --role voter`"
 
@@ -34,5 +34,5 @@ def missing_voter_advice(nodes: Iterable[objects.Node]) -> str:
 
 def removal_ends_redundancy(store: Store, node: objects.Node) -> bool:
     """Returns whether too few hosts can vote once `node` is removed, and enough can now."""
-    able = [each.meta.id for each in store.table(objects.Node) if each.role == objects.NODE_ROLE_VOTER]
+    able = [other.meta.id for other in store.table(objects.Node) if other.role == objects.NODE_ROLE_VOTER]
     return len(able) == REDUNDANT_VOTERS_MIN and node.meta.id in able

@@ -17,13 +17,13 @@ def key_of(app: objects.App) -> tuple[str, str]:
 
 def releases_of(store: Store, app: objects.App) -> list[Release]:
     """Returns the app's releases, newest first."""
-    return sorted(store.table(Release).by("app", key_of(app)), key=lambda each: -each.number)
+    return sorted(store.table(Release).by("app", key_of(app)), key=lambda release: -release.number)
 
 
 def services_of(store: Store, app: objects.App) -> dict[str, objects.Service]:
     """Returns by name the services that belong in a release: not one-off jobs, nor those being removed."""
     stored = store.table(objects.Service).by("app", key_of(app))
-    return {each.meta.name: each for each in stored if is_released(each)}
+    return {service.meta.name: service for service in stored if is_released(service)}
 
 
 def is_released(service: objects.Service) -> bool:
@@ -59,8 +59,8 @@ def previous_release(releases: Sequence[Release]) -> Release | None:
         for left in releases[1:2]:
             if left.state == Release.STATE_DONE:
                 return left
-    older = (each for each in releases[1:] if first_number(each) < first_number(releases[0]))
-    return next((each for each in older if each.state == Release.STATE_DONE and not each.rolled_back), None)
+    older = (release for release in releases[1:] if first_number(release) < first_number(releases[0]))
+    return next((release for release in older if release.state == Release.STATE_DONE and not release.rolled_back), None)
 
 
 def failed_and_taken_back(store: Store, tenant: str, app: str) -> tuple[Release, Release] | None:
@@ -78,11 +78,11 @@ def release_number_of(releases: Sequence[Release], service: objects.Service, gen
     in its release, and a rollback of the service alone returns to an earlier one."""
     name = service.meta.name
     numbers = {
-        each.services[name].generation: each.number
-        for each in reversed(releases)
-        if name in each.services and each.services[name].service_id == service.meta.id
+        release.services[name].generation: release.number
+        for release in reversed(releases)
+        if name in release.services and release.services[name].service_id == service.meta.id
     }
-    back_to = {each.generation: each.back_to for each in service.revisions}
+    back_to = {revision.generation: revision.back_to for revision in service.revisions}
     back_to[service.rollout.generation] = service.rollout.back_to
     while generation > min(numbers, default=generation) and generation not in numbers:
         generation = min(back_to.get(generation) or generation, generation - 1)
@@ -98,5 +98,7 @@ def with_retiring(store: Store, app: objects.App) -> dict[str, objects.Service]:
     """Returns what `services_of` does, and the services of the previous release that still serve."""
     stored = store.table(objects.Service).by("app", key_of(app))
     return {
-        each.meta.name: each for each in stored if is_released(each) or (each.transition.retiring and not each.skipped)
+        service.meta.name: service
+        for service in stored
+        if is_released(service) or (service.transition.retiring and not service.skipped)
     }

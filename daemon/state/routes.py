@@ -54,17 +54,22 @@ def _may_have_routes(service: objects.Service) -> bool:
 
 def wildcards_with_tls(services: Iterable[objects.Service]) -> set[tuple[str, str]]:
     """Returns the tenant and the name of each wildcard whose certificate also serves the routes of other apps."""
-    routes = ((each.meta.tenant, route) for each in services if not each.removing for route in each.spec.http.routes)
+    routes = (
+        (service.meta.tenant, route)
+        for service in services
+        if not service.removing
+        for route in service.spec.http.routes
+    )
     secured = ((tenant, host) for tenant, route in routes if route.HasField("tls") for host in route.hosts)
     return {(tenant, host) for tenant, host in secured if host.startswith("*.")}
 
 
 def losing_https(store: Store, tenant: str, app: str) -> list[str]:
     """Returns the host names of other apps that have their certificate only from a wildcard of this one."""
-    routed = [each for each in store.table(objects.Service).where(has_routes) if each.meta.tenant == tenant]
-    others = [each for each in routed if each.app != app and not each.removing]
+    routed = [service for service in store.table(objects.Service).where(has_routes) if service.meta.tenant == tenant]
+    others = [service for service in routed if service.app != app and not service.removing]
     lost = {host for _, host in wildcards_with_tls(routed) - wildcards_with_tls(others)}
-    routes = [route for each in others for route in each.spec.http.routes]
+    routes = [route for other in others for route in other.spec.http.routes]
     secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
     return sorted({host for route in routes for host in route.hosts if names_covering(host)[1] in lost} - secured)
 
@@ -80,12 +85,12 @@ def _uses_ingress_ports(service: objects.Service) -> bool:
 def _page_services(store: Store) -> list[objects.Service]:
     return [
         objects.Service(
-            meta=objects.Meta(id=each.service_id, name=each.service, tenant=each.tenant),
-            app=each.app,
-            spec=objects.ServiceSpec(http=each.http),
+            meta=objects.Meta(id=frontend.service_id, name=frontend.service, tenant=frontend.tenant),
+            app=frontend.app,
+            spec=objects.ServiceSpec(http=frontend.http),
         )
         for cluster in store.table(objects.Cluster)
-        for each in page_frontends(cluster)
+        for frontend in page_frontends(cluster)
     ]
 
 
@@ -93,7 +98,7 @@ def check_page_route(store: Store, route: Route) -> None:
     """Raises Refused unless the web page has its host name to itself: other content there could act as its users."""
     host = route.hosts[0]
     for other in unfiltered(store).table(objects.Service).where(has_routes):
-        if any(host in each.hosts for each in other.spec.http.routes):
+        if any(host in other_route.hosts for other_route in other.spec.http.routes):
             raise Refused(f"{_name(store, other)} has a route for {host}; choose another name", Kind.CONFLICT)
     spec = objects.ServiceSpec(http=Http(routes=[route]))
     check_routes(store, DEFAULT_TENANT, WEB_PAGE_APP, {"ui": spec})
@@ -107,17 +112,17 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
         return
     everybody = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
     others = [
-        each
-        for each in everybody
-        if not each.removing
-        and not ((each.meta.tenant, each.app) == (tenant, app) and (whole_app or each.meta.name in specs))
-        and not each.transition.retiring
+        service
+        for service in everybody
+        if not service.removing
+        and not ((service.meta.tenant, service.app) == (tenant, app) and (whole_app or service.meta.name in specs))
+        and not service.transition.retiring
     ]
     changing = unfiltered(store).table(objects.Service).where(in_transition)
-    others += (as_published(each) for each in changing if (each.meta.tenant, each.app) != (tenant, app))
-    routed = [each for each in others if each.spec.http.routes]
+    others += (as_published(service) for service in changing if (service.meta.tenant, service.app) != (tenant, app))
+    routed = [other for other in others if other.spec.http.routes]
     if publishing and routed:
-        whose = next((f"app {each.app}" for each in routed if _is_named(store, each)), "another app")
+        whose = next((f"app {service.app}" for service in routed if _is_named(store, service)), "another app")
         name = next(name for name in sorted(specs) if any(_publishing({name: specs[name]})))
         with about(("services", name, "ports")):
             raise Refused(
@@ -128,10 +133,13 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
         return
     with about(route_path(min(name for name in specs if specs[name].http.routes), 0)):
         for taken in (
-            message for each in others if each.spec.ports for message in _publishing({_name(store, each): each.spec})
+            message
+            for other in others
+            if other.spec.ports
+            for message in _publishing({_name(store, other): other.spec})
         ):
             raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
-        if not any(each.spec.http.routes for each in everybody):
+        if not any(service.spec.http.routes for service in everybody):
             _check_hosts(store)
     _check_names(store, tenant, app, specs, routed)
 
@@ -180,7 +188,7 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
                 https_conflict(uses, route, host)
             if other.meta.tenant != tenant:
                 (foreign if isolated.isdisjoint((tenant, other.meta.tenant)) else granted).update(hosts_of(route))
-    of_page = {host for each in others if each.app == WEB_PAGE_APP for host in each.spec.http.routes[0].hosts}
+    of_page = {host for other in others if other.app == WEB_PAGE_APP for host in other.spec.http.routes[0].hosts}
     above_foreign = {name for host in foreign for name in names_covering(host)[:-1]}
 
     def check_host(service: str, route: Route, host: str, where: str) -> None:

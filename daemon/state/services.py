@@ -178,7 +178,7 @@ def external_ids(
 def uses_external(user: objects.Service | objects.Task) -> bool:
     """Returns whether this or an earlier version uses networks or volumes of other apps."""
     revisions = user.revisions if isinstance(user, objects.Service) else ()
-    specs = [spec_of_any(user), *(each.spec for each in revisions)]
+    specs = [spec_of_any(user), *(revision.spec for revision in revisions)]
     return any(spec.external_networks or spec.external_volumes for spec in specs)
 
 

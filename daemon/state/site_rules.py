@@ -46,7 +46,7 @@ def is_any_stretched(store: Store) -> bool:
 
 
 def zones_of(store: Store) -> list[str]:
-    return [str(each) for each in store.table(objects.Node).group_keys(_zone)]
+    return [str(key) for key in store.table(objects.Node).group_keys(_zone)]
 
 
 def set_public_address(node: objects.Node, text: str, seen: str = "") -> None:
@@ -113,14 +113,14 @@ def check_new_voter(store: Store, node: objects.Node) -> None:
 def same_address(store: Store, node: objects.Node, address: str) -> list[objects.Node]:
     """Returns the other hosts that have this private address in `node`'s network."""
     by_zone = bool(node.public_address) or is_any_stretched(store)
-    others = (each for each in store.table(objects.Node).grouped(_address, address) if each.meta.id != node.meta.id)
-    return [each for each in others if not by_zone or zone_of(each) == zone_of(node)]
+    others = (other for other in store.table(objects.Node).grouped(_address, address) if other.meta.id != node.meta.id)
+    return [other for other in others if not by_zone or zone_of(other) == zone_of(node)]
 
 
 def is_free_key(store: Store, node_id: str, key: bytes) -> bool:
     """Returns whether a site key is valid and no other host's, whose place it would take in every tunnel."""
     holders = store.table(objects.Node).grouped(_site_key, key.hex())
-    return len(key) == KEY_BYTES and all(each.meta.id == node_id for each in holders)
+    return len(key) == KEY_BYTES and all(holder.meta.id == node_id for holder in holders)
 
 
 def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -> None:
@@ -128,7 +128,7 @@ def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -
     zone = zone_of(after)
     if zone == zone_of(before) or not is_stretched(cluster_of(store)):
         return
-    if others := [each.meta.name for each in store.table(objects.Node).grouped(_zone, zone)]:
+    if others := [other.meta.name for other in store.table(objects.Node).grouped(_zone, zone)]:
         raise Refused(
             f"{after.meta.name} would share a site with {names_text(sorted(others), 'hosts')}, and reach them at their "
             "private addresses, outside the tunnel between sites. If they are on one network, use --force",
@@ -138,12 +138,14 @@ def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -
 
 def check_reachable(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> None:
     """Refuses a host behind NAT that voters on the internet would call at its private address."""
-    voters = [each for each in store.table(objects.Node).where(has_voter_role) if each.meta.id != node.meta.id]
-    direct = [each for each in voters if path_between(each, node, is_stretched(cluster)) is Path.DIRECT]
+    voters = [other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id]
+    direct = [voter for voter in voters if path_between(voter, node, is_stretched(cluster)) is Path.DIRECT]
     behind_nat = is_on_internet(seen) and not is_on_internet(node.address) and seen not in _own_addresses(node, voters)
-    if not behind_nat or not direct or not all(is_on_internet(each.address) for each in direct):
+    if not behind_nat or not direct or not all(is_on_internet(other.address) for other in direct):
         return
-    steps = [f"fairway host public-address {each.meta.name} {each.address}" for each in voters if not is_public(each)]
+    steps = [
+        f"fairway host public-address {voter.meta.name} {voter.address}" for voter in voters if not is_public(voter)
+    ]
     steps.append(f"fairway host token create --role worker --label {ZONE_LABEL}={node.meta.name}")
     problem = (
         f"{node.meta.name} is behind NAT: it comes from {seen}, and the voters cannot reach it at {node.address}. It "
@@ -155,7 +157,7 @@ def check_reachable(store: Store, cluster: objects.Cluster, node: objects.Node, 
 
 def _own_addresses(node: objects.Node, voters: Iterable[objects.Node]) -> set[str]:
     """Returns the addresses that a join comes from without NAT: the host's, or that of a voter that passes it on."""
-    return {node.address, node.public_address, *node.description.addresses, *(each.address for each in voters)}
+    return {node.address, node.public_address, *node.description.addresses, *(voter.address for voter in voters)}
 
 
 def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> list[str]:
@@ -163,7 +165,9 @@ def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, se
     voters = store.table(objects.Node).where(has_voter_role)
     if not seen or seen in _own_addresses(node, voters) or ipaddress.ip_address(seen).is_loopback:
         return []
-    if is_stretched(cluster) and all(zone_of(each) != zone_of(node) for each in voters if each.meta.id != node.meta.id):
+    if is_stretched(cluster) and all(
+        zone_of(voter) != zone_of(node) for voter in voters if voter.meta.id != node.meta.id
+    ):
         return []
     return [
         f"this host reached the cluster from {seen}, but the voters will call it at {node.address}. If there is NAT in "
@@ -201,10 +205,10 @@ def _check_private(store: Store, node: objects.Node) -> None:
 def _unreachable_voters(store: Store, node: objects.Node) -> list[str]:
     """Returns the names of the voters without a public address once `node` is stored, if voters span several zones.
     Consensus must not depend on a relay that consensus chooses."""
-    others = [each for each in store.table(objects.Node).where(has_voter_role) if each.meta.id != node.meta.id]
+    others = [other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id]
     voters = [*others, node] if has_voter_role(node) else others
     several = len(set(map(zone_of, voters))) > 1
-    return sorted(each.meta.name for each in voters if several and not each.public_address)
+    return sorted(voter.meta.name for voter in voters if several and not voter.public_address)
 
 
 def _check_not_last(store: Store, node: objects.Node) -> None:

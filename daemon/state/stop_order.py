@@ -18,7 +18,7 @@ Needs = dict[str, set[str]]  # the names in `depends_on`, by service name
 def needs_of(specs: Iterable[tuple[str, ServiceSpec]]) -> Needs:
     needs: Needs = {}
     for name, spec in specs:
-        needs.setdefault(name, set()).update(each.service for each in spec.depends_on)
+        needs.setdefault(name, set()).update(dependency.service for dependency in spec.depends_on)
     return needs
 
 
@@ -40,8 +40,8 @@ def waits_for_dependants(draft: Draft, service: Service, stops_too: Callable[[Se
     """Returns whether a dependant has a task that must end first. `stops_too` selects those that end with the service;
     the caller must see to it that they are told to stop."""
     stored = draft.store.table(Service).grouped(_app_of_dependant, (service.meta.tenant, service.app))
-    others = {each.meta.name: draft.get(Service, each.meta.id) or each for each in stored}
-    names = dependants_of(service.meta.name, needs_of((name, each.spec) for name, each in others.items()))
+    others = {other.meta.name: draft.get(Service, other.meta.id) or other for other in stored}
+    names = dependants_of(service.meta.name, needs_of((name, other.spec) for name, other in others.items()))
     for other in (others[name] for name in sorted(names)):
         for task in draft.tasks_of(other.meta.id):
             if task.node_id and not ended(task) and stops_too(other, task) and _is_awaited(draft, task):

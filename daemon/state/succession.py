@@ -25,11 +25,11 @@ def succeed(draft: Draft, task: Task, image: Image) -> None:
     """Gives a task that is being assigned, in place, what it inherits from its slot and its image."""
     if feature_level_of(draft.store) < LIFE_CYCLE_LEVEL or is_job(spec_of(task)):
         return
-    others = [each for each in draft.tasks_of(task.service_id, (task.slot,)) if each.meta.id != task.meta.id]
+    others = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if other.meta.id != task.meta.id]
     before = _predecessor(others, task.generation)
     service = draft.get(Service, task.service_id) or Service()
     name = default_hostname(before) if before is not None else service.hostnames.get(task.slot, "")
-    if not any(_may_run(each) and default_hostname(each) == name for each in others):
+    if not any(_may_run(other) and default_hostname(other) == name for other in others):
         task.hostname = name
     task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
     if before is not None:

@@ -145,7 +145,7 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
     push that out. The same holds for a writable layer with data.
     """
     keepers: dict[int, list[str]] = {}  # by slot: the last that ran, and the last that failed with them since
-    for task in sorted((each for each in tasks if each.status.keeps_data and each.slot in slots_kept), key=age_key):
+    for task in sorted((task for task in tasks if task.status.keeps_data and task.slot in slots_kept), key=age_key):
         keepers[task.slot] = [*([] if task.status.started_unix_ms else keepers.get(task.slot, [])[:1]), task.meta.id]
     over = [task for task in tasks if ended(task) and gone(task) and not wanted(task)]
     kept: dict[int, int] = {}

@@ -43,7 +43,9 @@ def isolated_tenant(store: Store, name: str) -> objects.Tenant | None:
 
 def other_isolated_tenants(store: Store, name: str) -> list[objects.Tenant]:
     """Returns the other isolated tenants, whose grants tenant `name` may not use. Messages must not name them."""
-    return [each for each in unfiltered(store).table(objects.Tenant) if each.isolated and each.meta.name != name]
+    return [
+        tenant for tenant in unfiltered(store).table(objects.Tenant) if tenant.isolated and tenant.meta.name != name
+    ]
 
 
 def grant_hint(tenant: str, option: str, value: object) -> str:
@@ -61,7 +63,7 @@ def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
 
 def as_delegated(grants: Sequence[Grant]) -> list[Grant]:
     """Caps a region's grants at developer: even if it is an admin, it forwards the calls of limited callers."""
-    return [Grant(role=min(each.role, ROLE_DEVELOPER), tenant=each.tenant, app=each.app) for each in grants]
+    return [Grant(role=min(grant.role, ROLE_DEVELOPER), tenant=grant.tenant, app=grant.app) for grant in grants]
 
 
 def deployed_to(grants: Sequence[Grant]) -> set[str]:

@@ -83,7 +83,7 @@ def drop_kept_version(service: Service) -> None:
 def with_present_secrets(store: Store, service: Service, revision: Revision) -> tuple[Revision, str]:
     """Returns the revision without undoing rotations, since an old password has leaked or no longer works, and the
     name of a secret that was rotated."""
-    present = {each.name: each for each in all_files(service.spec) if each.kind == FILE_KIND_SECRET}
+    present = {file.name: file for file in all_files(service.spec) if file.kind == FILE_KIND_SECRET}
     settled = deepcopy(revision)
     rotated = ""
     for mount in all_files(settled.spec):

@@ -31,21 +31,21 @@ def has_entries(volume: Volume) -> bool:
 def all_entries(store: Store) -> list[Entry]:
     """Returns the entries, the newest first. Of two with one id, that within a volume in use comes first."""
     entries = (entry for volume in store.table(Volume).where(has_entries) for entry in entries_of(volume))
-    return sorted(entries, key=lambda each: (-each.since_unix_ms, each.id, _remoteness(each.volume)))
+    return sorted(entries, key=lambda entry: (-entry.since_unix_ms, entry.id, _remoteness(entry.volume)))
 
 
 def entries_with_id(store: Store, wanted_id: str) -> list[Entry]:
     holders = sorted(store.table(Volume).grouped(_entry_ids, wanted_id), key=_remoteness)
-    return [each for volume in holders for each in entries_of(volume) if each.id == wanted_id]
+    return [entry for volume in holders for entry in entries_of(volume) if entry.id == wanted_id]
 
 
 def entries_of_app(store: Store, tenant: str, app: str) -> list[Entry]:
     """Returns the app's entries that can be restored, the newest first."""
     entries = (
-        each for volume in store.table(Volume).grouped(_app_of_entries, (tenant, app)) for each in entries_of(volume)
+        entry for volume in store.table(Volume).grouped(_app_of_entries, (tenant, app)) for entry in entries_of(volume)
     )
-    usable = (each for each in entries if not (each.is_going or each.volume.trash.foreign))
-    return sorted(usable, key=lambda each: (-each.since_unix_ms, each.id))
+    usable = (entry for entry in entries if not (entry.is_going or entry.volume.trash.foreign))
+    return sorted(usable, key=lambda entry: (-entry.since_unix_ms, entry.id))
 
 
 def removal_of(app: App) -> str:
@@ -55,8 +55,8 @@ def removal_of(app: App) -> str:
 
 def generated_secrets(store: Store, tenant: str, app: str) -> list[TaskFile]:
     """Returns the newest version of each secret that was generated for the app."""
-    files = sorted(store.table(TaskFile).grouped(_generated_for, (tenant, app)), key=lambda each: each.version)
-    return sorted({each.meta.name: each for each in files}.values(), key=lambda each: each.meta.name)
+    files = sorted(store.table(TaskFile).grouped(_generated_for, (tenant, app)), key=lambda file: file.version)
+    return sorted({file.meta.name: file for file in files}.values(), key=lambda file: file.meta.name)
 
 
 def new_record(draft: Draft, volume: Volume, cause: Cause, trash_id: str = "") -> Trashed:
@@ -65,7 +65,7 @@ def new_record(draft: Draft, volume: Volume, cause: Cause, trash_id: str = "") -
         id=trash_id or removal_id(draft.new_id()),
         cause=cause,
         since_unix_ms=draft.now_unix_ms,
-        secret_ids=[each.meta.id for each in secrets],
+        secret_ids=[secret.meta.id for secret in secrets],
     )
 
 
@@ -106,17 +106,19 @@ def settings_of(volume: Volume) -> VolumeSettings:
 
 def added_entry_id(draft: Draft, volume_id: str) -> str:
     """Returns the id of the entry that the draft makes of a volume's data or of a snapshot; empty if there is none."""
-    before, after = (each.get(Volume, volume_id) or Volume() for each in (draft.store, draft))
-    known, records = ([volume.trash, *(each.trash for each in volume.snapshots)] for volume in (before, after))
-    return next((each.id for each in records if each.id and each not in known), "") if has_held_data(after) else ""
+    before, after = (source.get(Volume, volume_id) or Volume() for source in (draft.store, draft))
+    known, records = ([volume.trash, *(snapshot.trash for snapshot in volume.snapshots)] for volume in (before, after))
+    return (
+        next((record.id for record in records if record.id and record not in known), "") if has_held_data(after) else ""
+    )
 
 
 def is_being_read(store: Store, entry: Entry) -> bool:
     """Returns whether the entry, or one within it, is being restored."""
     if entry.snapshot is not None and entry.snapshot.id == entry.volume.restore.snapshot.id:
         return True
-    ids = {each.id for each in entries_of(entry.volume)} if entry.is_whole else {entry.id}
-    return any(each.refill.entry_id in ids for each in unfiltered(store).table(Volume).where(is_refilling))
+    ids = {part.id for part in entries_of(entry.volume)} if entry.is_whole else {entry.id}
+    return any(volume.refill.entry_id in ids for volume in unfiltered(store).table(Volume).where(is_refilling))
 
 
 def is_refilling(volume: Volume) -> bool:
@@ -127,15 +129,15 @@ def edited(draft: Draft, entry: Entry) -> Entry | None:
     """Returns the entry within the draft's own copy of its volume; None if the draft has ended it."""
     if draft.get(Volume, entry.volume.meta.id) is None:
         return None
-    return next((each for each in entries_of(draft.edit(entry.volume)) if each.id == entry.id), None)
+    return next((other for other in entries_of(draft.edit(entry.volume)) if other.id == entry.id), None)
 
 
 def end_entry(draft: Draft, stored: Entry, why: Trashed.End.ValueType) -> None:
     """Has the entry's host delete it for good, unless it is being restored."""
     if stored.is_going or is_being_read(draft.store, stored) or (entry := edited(draft, stored)) is None:
         return
-    for each in entries_of(entry.volume) if entry.is_whole else [entry]:
-        each.record.end = why
+    for part in entries_of(entry.volume) if entry.is_whole else [entry]:
+        part.record.end = why
     if entry.is_whole:
         entry.volume.removing = True
     elif entry.snapshot is not None:
@@ -146,7 +148,7 @@ def keeps_secret(draft: Draft, file_id: str) -> bool:
     """Returns whether data in the trash, or on their way there or back, need this version of a secret."""
     changed = filter(None, draft.changed(Volume).values())
     return bool(draft.store.table(Volume).grouped(_secret_ids, file_id)) or any(
-        file_id in _secret_ids(each) for each in changed
+        file_id in _secret_ids(volume) for volume in changed
     )
 
 
@@ -155,12 +157,12 @@ def _remoteness(volume: Volume) -> tuple[bool, bool]:
 
 
 def _secret_ids(volume: Volume) -> set[str]:
-    records = [volume.trash, *volume.replaced.entries, *(each.trash for each in volume.snapshots)]
-    return {*volume.refill.secret_ids}.union(*(each.secret_ids for each in records))
+    records = [volume.trash, *volume.replaced.entries, *(snapshot.trash for snapshot in volume.snapshots)]
+    return {*volume.refill.secret_ids}.union(*(record.secret_ids for record in records))
 
 
 def _entry_ids(volume: Volume) -> set[str]:
-    return {each.id for each in entries_of(volume)}
+    return {entry.id for entry in entries_of(volume)}
 
 
 def _app_of_entries(volume: Volume) -> list[tuple[str, str]]:

@@ -26,8 +26,8 @@ Found = tuple[Node, UnusedData]
 def all_unused(store: Store) -> Iterator[Found]:
     """Yields the unused data that hosts reported, except those that the cluster has since put to use."""
     store = unfiltered(store)
-    for node in sorted(store.table(Node).where(_has_unused), key=lambda each: each.meta.name):
-        for data in (each for each in node.description.storage.unused if not each.set_aside_of):
+    for node in sorted(store.table(Node).where(_has_unused), key=lambda node: node.meta.name):
+        for data in (folder for folder in node.description.storage.unused if not folder.set_aside_of):
             volume = store.get(Volume, data.find.volume_id)
             if volume is None or not (volume.node_id == node.meta.id or copy_on(volume, node.meta.id)):
                 yield node, data
@@ -36,8 +36,8 @@ def all_unused(store: Store) -> Iterator[Found]:
 def set_aside(store: Store) -> dict[str, list[Found]]:
     """Returns the folders that were set aside for a copy or a move of their volume, by volume id."""
     found: dict[str, list[Found]] = {}
-    for node in sorted(unfiltered(store).table(Node).where(_has_unused), key=lambda each: each.meta.name):
-        for data in (each for each in node.description.storage.unused if each.set_aside_of):
+    for node in sorted(unfiltered(store).table(Node).where(_has_unused), key=lambda node: node.meta.name):
+        for data in (folder for folder in node.description.storage.unused if folder.set_aside_of):
             found.setdefault(data.set_aside_of, []).append((node, data))
     return found
 
@@ -71,7 +71,7 @@ def named(store: Store, tenant: str, app: str, name: str) -> list[Found]:
     if volume is not None:
         return by_volume(store).get(volume.meta.id, [])
     unknown = ((node, data) for node, data in all_unused(store) if meant_for(store, data) is None)
-    return [each for each in unknown if (tenant, app, name) == (DEFAULT_TENANT, each[1].app, each[1].name)]
+    return [folder for folder in unknown if (tenant, app, name) == (DEFAULT_TENANT, folder[1].app, folder[1].name)]
 
 
 def places_text(found: Iterable[Found]) -> str:

@@ -46,8 +46,10 @@ class TenantObjects:
 
     def all(self, kind: type[M]) -> list[M]:
         if kind not in self._grouped:
-            after: dict[str, Any] = {meta_of(each).id: each for each in self.store.table(kind)}
-            after.update((each.id, each.after) for each in self._changes if isinstance(each.after or each.before, kind))
+            after: dict[str, Any] = {meta_of(stored).id: stored for stored in self.store.table(kind)}
+            after.update(
+                (change.id, change.after) for change in self._changes if isinstance(change.after or change.before, kind)
+            )
             grouped = self._grouped[kind] = {}
             for stored in filter(None, after.values()):
                 grouped.setdefault(tenant_of(stored), []).append(stored)
@@ -55,7 +57,7 @@ class TenantObjects:
 
 
 def _routes(held: TenantObjects) -> int:
-    services = (each for each in held.all(objects.Service) if not is_leaving(each))
+    services = (service for service in held.all(objects.Service) if not is_leaving(service))
     return sum(len(hosts_of(route)) for service in services for route in service.spec.http.routes)
 
 
@@ -82,7 +84,7 @@ def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
 
 
 def _tasks_asked_for(held: TenantObjects) -> int:
-    specs = (each.spec for each in held.all(objects.Service) if not is_leaving(each))
+    specs = (service.spec for service in held.all(objects.Service) if not is_leaving(service))
     return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
 
 
@@ -90,11 +92,11 @@ def _tasks_asked_for(held: TenantObjects) -> int:
 _COUNTED: dict[str, tuple[Any, Callable[[TenantObjects], int]]] = {
     "disk_bytes": ((objects.Volume, objects.Service), _disk_bytes),
     "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
-    "services": (objects.Service, lambda held: sum(not is_leaving(each) for each in held.all(objects.Service))),
+    "services": (objects.Service, lambda held: sum(not is_leaving(service) for service in held.all(objects.Service))),
     "routes": (objects.Service, _routes),
     "files": (
         objects.TaskFile,
-        lambda held: len({(each.kind, each.meta.name) for each in held.all(objects.TaskFile) if not each.in_trash}),
+        lambda held: len({(file.kind, file.meta.name) for file in held.all(objects.TaskFile) if not file.in_trash}),
     ),
     "image_bytes": (objects.Image, _image_bytes),
 }
@@ -130,7 +132,11 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
             continue
         if problem := excess(name, quota, field.name, count(before), count(after)):
             raise Refused(problem, Kind.EXHAUSTED)
-    if tenant.isolated and quota.HasField("tasks") and any(isinstance(each.after, objects.Service) for each in changes):
+    if (
+        tenant.isolated
+        and quota.HasField("tasks")
+        and any(isinstance(change.after, objects.Service) for change in changes)
+    ):
         asked = _tasks_asked_for(after)
         if asked > quota.tasks + PENDING_TASKS_MAX and asked > _tasks_asked_for(before):
             raise Refused(
@@ -167,5 +173,5 @@ def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[st
                 f"tenant {name} has a quota of {what} limits, so {service} needs one: set "
                 f"deploy.resources.limits.{key}, or ask an admin for a default (--default-{what.lower()})"
             )
-    if quota.HasField("devices") and any(not each.count and not each.names for each in resources.devices):
+    if quota.HasField("devices") and any(not device.count and not device.names for device in resources.devices):
         yield f"tenant {name} has a quota of GPUs, so {service} must ask for a number of them rather than for all"

@@ -33,21 +33,21 @@ class Group:
         while waiting:
             for service, together in users_of(draft, waiting.pop()):
                 self.services[service.meta.id] = service
-                more = [each for each in together if each.meta.id not in found and each.node_id == self.node_id]
-                found.update((each.meta.id, each) for each in more)
+                more = [other for other in together if other.meta.id not in found and other.node_id == self.node_id]
+                found.update((other.meta.id, other) for other in more)
                 waiting += more
         self.ids = sorted(found)
         stored = draft.store.table(objects.Task).by("node", self.node_id)
-        tasks = {task.meta.id: task for each in stored if (task := draft.get(objects.Task, each.meta.id)) is not None}
+        tasks = {task.meta.id: task for other in stored if (task := draft.get(objects.Task, other.meta.id)) is not None}
         tasks |= {task.meta.id: task for service_id in self.services for task in draft.tasks_of(service_id)}
-        self.tasks = [task for task in tasks.values() if any(uses(task, each) for each in found.values())]
+        self.tasks = [task for task in tasks.values() if any(uses(task, volume) for volume in found.values())]
 
     @property
     def volumes(self) -> list[Volume]:
-        return [each for each in self._all() if each.storage.driver != MEMORY]
+        return [volume for volume in self._all() if volume.storage.driver != MEMORY]
 
     def _all(self) -> Iterator[Volume]:
-        return (volume for each in self.ids if (volume := self._draft.get(Volume, each)) is not None)
+        return (volume for volume_id in self.ids if (volume := self._draft.get(Volume, volume_id)) is not None)
 
     @property
     def holders(self) -> list[objects.Task]:
@@ -59,75 +59,75 @@ class Group:
         for service in self.services.values():
             if is_global(service.spec) or is_companion(service.spec):
                 return f"the tasks of {service.meta.name} are bound to their hosts"
-        for each in self.volumes:
-            if DriverCapability.MOVE not in capabilities(each.storage):
-                return f"volume {each.meta.name} has the driver {format_driver(each.storage)}"
-            if by_itself and not fails_over(each.storage):
-                return f"volume {each.meta.name} has no copies"
+        for volume in self.volumes:
+            if DriverCapability.MOVE not in capabilities(volume.storage):
+                return f"volume {volume.meta.name} has the driver {format_driver(volume.storage)}"
+            if by_itself and not fails_over(volume.storage):
+                return f"volume {volume.meta.name} has no copies"
         return ""
 
     def begin_move(self, target: Node, drain: bool) -> None:
         """Starts moving the group to `target`, whose pools must have room for it."""
         assert self.home is not None
-        for each in map(self._draft.edit, self.volumes):
-            claim_folder(each, self.home)
-            pool = self._draft.pools.reserve(target, each)
-            copy = copy_on(each, target.meta.id)
+        for volume in map(self._draft.edit, self.volumes):
+            claim_folder(volume, self.home)
+            pool = self._draft.pools.reserve(target, volume)
+            copy = copy_on(volume, target.meta.id)
             if copy is None and pool:
-                copy = each.copies.add(id=self._draft.new_id(), node_id=target.meta.id, pool=pool)
+                copy = volume.copies.add(id=self._draft.new_id(), node_id=target.meta.id, pool=pool)
             had = copy.taken_unix_ms if copy is not None else 0
-            each.move.CopyFrom(
+            volume.move.CopyFrom(
                 VolumeMove(id=self._draft.new_id(), node_id=target.meta.id, drain=drain, copied_unix_ms=had)
             )
-            each.ClearField("failure")
+            volume.ClearField("failure")
 
     def give_up_move(self, why: str) -> None:
-        for each in self.volumes:
-            if each.HasField("move"):
-                edited = self._draft.edit(each)
+        for volume in self.volumes:
+            if volume.HasField("move"):
+                edited = self._draft.edit(volume)
                 edited.ClearField("move")
                 note_failure(edited, f"it was not moved: {why}", self._draft.now_unix_ms)
-                if each.claim.state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
-                    grant(edited, self.home or Node(meta=objects.Meta(id=self.node_id)), each.pool)
+                if volume.claim.state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
+                    grant(edited, self.home or Node(meta=objects.Meta(id=self.node_id)), volume.pool)
 
     def hand_over(self, target: Node) -> None:
         """Grants released volumes to `target`. The old host keeps a copy, at least until the target has opened them."""
-        for each in map(self._draft.edit, self.volumes):
+        for volume in map(self._draft.edit, self.volumes):
             pool = ""
-            if (copy := copy_on(each, target.meta.id)) is not None:
+            if (copy := copy_on(volume, target.meta.id)) is not None:
                 pool = copy.pool
-                old = VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=each.pool)
+                old = VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=volume.pool)
                 old.taken_unix_ms = copy.taken_unix_ms
                 old.current = True
-                each.copies.append(old)
-            grant(each, target, pool)
+                volume.copies.append(old)
+            grant(volume, target, pool)
         self._leave_memory()
 
     def has_data(self, node_id: str) -> bool:
         """Returns whether that host could take over."""
         return all(
-            DriverCapability.ATTACH in capabilities(each.storage)
-            or any(copy.node_id == node_id for copy in complete_copies(each))
-            for each in self.volumes
+            DriverCapability.ATTACH in capabilities(volume.storage)
+            or any(copy.node_id == node_id for copy in complete_copies(volume))
+            for volume in self.volumes
         )
 
     def fail_over(self, target: Node) -> None:
         """Fails over to a host that has the data. The old host's tasks count as ended from then on."""
         draft = self._draft
         name = self.home.meta.name if self.home is not None else "a removed host"
-        for each in map(draft.edit, self.volumes):
+        for volume in map(draft.edit, self.volumes):
             told = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name)
             pool = ""
-            if (copy := copy_on(each, target.meta.id)) is not None:
+            if (copy := copy_on(volume, target.meta.id)) is not None:
                 pool = copy.pool
                 if self.holders or not copy.current:
-                    told.loss_ms = max((each.claim.heard_unix_ms or draft.now_unix_ms) - copy.taken_unix_ms, 0)
-                    told.unseen_ms = each.claim.lease_ms if self.holders else 0
-                told.kept_as = self._set_aside(each) if self.home is not None else ""
-            for other in each.copies:
+                    told.loss_ms = max((volume.claim.heard_unix_ms or draft.now_unix_ms) - copy.taken_unix_ms, 0)
+                    told.unseen_ms = volume.claim.lease_ms if self.holders else 0
+                told.kept_as = self._set_aside(volume) if self.home is not None else ""
+            for other in volume.copies:
                 other.current = False
-            grant(each, target, pool)
-            each.failover.CopyFrom(told)
+            grant(volume, target, pool)
+            volume.failover.CopyFrom(told)
         for task in map(draft.edit, self.holders):
             task.fenced = True
             if not ended(task):
@@ -146,7 +146,7 @@ class Group:
             pool=volume.pool,
             storage=volume.storage,
             size_bytes=volume.storage.size_bytes,
-            snapshots=[each for each in volume.snapshots if each.handle],
+            snapshots=[snapshot for snapshot in volume.snapshots if snapshot.handle],
             replaced=volume.replaced if volume.replaced.entries else None,
             claim=Claim(number=volume.claim.number + 1),
             source=VolumeSource(volume_id=volume.meta.id),
@@ -158,9 +158,9 @@ class Group:
         return draft.create(lost).meta.name
 
     def _leave_memory(self) -> None:
-        for each in self._all():
-            if each.storage.driver == MEMORY and each.node_id:
-                unbind(self._draft.edit(each), self._draft.new_id)
+        for volume in self._all():
+            if volume.storage.driver == MEMORY and volume.node_id:
+                unbind(self._draft.edit(volume), self._draft.new_id)
 
 
 def spec_for(service: objects.Service, volume: Volume) -> objects.ServiceSpec:
@@ -173,12 +173,12 @@ def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, li
     """Yields the services that mount a volume, each with all the volumes that those tasks mount."""
     table = draft.store.table(objects.Service)
     app = (volume.meta.tenant, volume.app)
-    others = (each for each in table.where(uses_external) if (each.meta.tenant, each.app) != app)
+    others = (service for service in table.where(uses_external) if (service.meta.tenant, service.app) != app)
     for service in (*table.by("app", app), *others):
         spec = spec_for(service, volume)
         stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
-        together = [draft.get(Volume, each.meta.id) or each for each in stored if each is not None]
-        if any(each.meta.id == volume.meta.id for each in together):
+        together = [draft.get(Volume, service.meta.id) or service for service in stored if service is not None]
+        if any(service.meta.id == volume.meta.id for service in together):
             yield service, together
 
 

@@ -26,5 +26,5 @@ def is_being_released(store: Store, volume: Volume) -> bool:
         return wanted(task) and service is not None and not is_scaled_away(store, service, volume)
 
     on_host = store.table(Task).by("node", volume.node_id) if volume.node_id else ()
-    tasks = [each for each in on_host if not (gone(each) or each.fenced) and uses(each, volume)]
+    tasks = [task for task in on_host if not (gone(task) or task.fenced) and uses(task, volume)]
     return bool(tasks) and not any(map(stays, tasks))

@@ -70,7 +70,7 @@ def key_in_file(volume: objects.Volume, services: Iterable[objects.Service]) -> 
     """Returns the volume's key under `volumes` in its app's Compose file; empty if none of `services` mounts it."""
     name = volume.meta.name
     stem, _, slot = name.rpartition(".")
-    for spec in (each.spec for each in services if not each.removing):
+    for spec in (service.spec for service in services if not service.removing):
         key = stem if slot.isdecimal() and has_own_volumes(spec) else name
         if key in named_volumes(spec) and key not in spec.external_volumes:
             return key
@@ -96,8 +96,8 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
 
 def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
     """Returns the volumes that are being created from this one's snapshots."""
-    beside = (each for each in store.table(objects.Volume).by("node", volume.node_id) if not each.created)
-    return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
+    beside = (other for other in store.table(objects.Volume).by("node", volume.node_id) if not other.created)
+    return [other for other in beside if other.source.volume_id == volume.meta.id and other.source.HasField("snapshot")]
 
 
 def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:

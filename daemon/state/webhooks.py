@@ -20,7 +20,7 @@ def plan_webhook(draft: Draft, webhook: Webhook) -> None:
     if webhook.confined:
         tenant = tenant_of(webhook)
         if (
-            sum(each.confined and tenant_of(each) == tenant for each in draft.store.table(Webhook))
+            sum(existing.confined and tenant_of(existing) == tenant for existing in draft.store.table(Webhook))
             >= TENANT_WEBHOOKS_MAX
         ):
             raise Refused(f"tenant {tenant} has {TENANT_WEBHOOKS_MAX} webhooks already; remove one", Kind.EXHAUSTED)

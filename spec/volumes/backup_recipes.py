@@ -231,7 +231,7 @@ search() {
 databases() { search -type f \( NAMES \) -print; }
 others() { search ! -type f ! -type s \( NAMES \) -print -prune; }
 check_unmounted() { case $FAIRWAY_MOUNTS in *"${1#./}/"*) fail "$1 has the name of a database, and a mount" ;; esac; }
-""".replace("NAMES", " -o ".join(f"-name '{each}'" for each in _SQLITE_NAMES)),
+""".replace("NAMES", " -o ".join(f"-name '{name}'" for name in _SQLITE_NAMES)),
     dump=r"""
 work=$(mktemp -d 2>/dev/null || mktemp -d -p "$PWD" .fairway-XXXXXX) || exit
 trap 'rm -rf "$work"' EXIT

@@ -103,20 +103,25 @@ def ls(options: argparse.Namespace) -> int:
     reply = connected(options, operation).read(operation).ListBackups(request, timeout=LIST_SECONDS_MAX)
     now = time.time_ns() // 1_000_000
 
-    def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
-        marks = {"by hand": each.manual, "incomplete": each.incomplete, "shrunk": each.shrunk, "damaged": each.damaged}
-        marks |= {"of an earlier volume": each.earlier_volume, "of older data": each.behind}
-        kind = ", ".join([KIND_LABELS.get(each.kind, each.kind), *filter(marks.get, marks)])
-        subject = each.volume or each.cluster_name
-        size = humanize.size(each.bytes) if each.files else "-"
-        maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"
+    def row(backup: messages.BackupSnapshot) -> tuple[str, ...]:
+        marks = {
+            "by hand": backup.manual,
+            "incomplete": backup.incomplete,
+            "shrunk": backup.shrunk,
+            "damaged": backup.damaged,
+        }
+        marks |= {"of an earlier volume": backup.earlier_volume, "of older data": backup.behind}
+        kind = ", ".join([KIND_LABELS.get(backup.kind, backup.kind), *filter(marks.get, marks)])
+        subject = backup.volume or backup.cluster_name
+        size = humanize.size(backup.bytes) if backup.files else "-"
+        maker = f"{backup.cluster_name}/{backup.history or ORIGINAL}{' (another history)' * backup.foreign}"
         return (
-            each.id[:ID_CHARACTERS],
+            backup.id[:ID_CHARACTERS],
             subject,
-            _time(each),
-            humanize.age(each.unix_ms, now),
+            _time(backup),
+            humanize.age(backup.unix_ms, now),
             kind,
-            each.target,
+            backup.target,
             size,
             maker,
         )

@@ -195,8 +195,8 @@ def convert(options: argparse.Namespace) -> int:
         return not volume.HasField("conversion")
 
     named = _change(options, "convert", converted, convert=storage)
-    for each in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
-        wait_for_volume(cluster, options, f"convert volume {full_name(each)}", each.meta.id, converted)
+    for volume in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
+        wait_for_volume(cluster, options, f"convert volume {full_name(volume)}", volume.meta.id, converted)
     return _tell(options, named, f"Volume {options.volume} has the driver {format_driver(named.storage)}")
 
 

@@ -75,7 +75,7 @@ def _listener(given: Source, namespace: str, tls: Node | None) -> Listener:
     else:
         given["tls"]["mode"].word("Terminate")
         secrets = given["tls"]["certificateRefs"]
-        names = [local_name(each, "Secret", namespace) for each in secrets.elements()]
+        names = [local_name(element, "Secret", namespace) for element in secrets.elements()]
         if tls is None and len(names) != 1:
             raise secrets.refusal("must name one secret")
         tls = tls or node_of({"certificate": names[0]}, secrets.node.place)

@@ -143,7 +143,7 @@ class _CallAudit:
         rule = self._call.method.rule
         table = self._call.member.store.table(AuditRecord)
         matters = (rule.mutates or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
-        return matters and not self._acted and not any(each in table for each in self._in_changes)
+        return matters and not self._acted and not any(change in table for change in self._in_changes)
 
     def _describe(self) -> AuditRecord:
         self._described = AuditRecord(action=self._call.method.python_name.replace("_", "-"))

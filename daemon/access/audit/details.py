@@ -87,9 +87,9 @@ def describe_request(record: AuditRecord, request: Any) -> None:
 def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scope) -> None:
     """Adds the changed objects to the record. Omits leases and revisions and lists tasks last: they are side
     effects."""
-    shown = (each for each in changes if each.table not in ("leases", TASK_REVISIONS))
-    named = sorted(shown, key=lambda each: each.table == "tasks")
-    describe_objects(record, [each.after or each.before for each in named], scope)
+    shown = (change for change in changes if change.table not in ("leases", TASK_REVISIONS))
+    named = sorted(shown, key=lambda entry: entry.table == "tasks")
+    describe_objects(record, [entry.after or entry.before for entry in named], scope)
     for subject, change in zip(record.objects, named, strict=False):
         subject.change = format_change(change)
 
@@ -98,10 +98,12 @@ def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope)
     """Adds objects to the record, which gets no tenant if they are of several. `scope` is the method's."""
     if not subjects:
         return
-    for each in subjects[:OBJECTS_MAX]:
-        record.objects.add(kind=kind_name_of(each), name=safe_text(name_of(each)), id=each.meta.id, app=app_of(each))
+    for subject in subjects[:OBJECTS_MAX]:
+        record.objects.add(
+            kind=kind_name_of(subject), name=safe_text(name_of(subject)), id=subject.meta.id, app=app_of(subject)
+        )
     record.objects_omitted = len(subjects) - len(record.objects)
-    owned = [each for each in subjects if owner_of(each) is Owner.TENANT]
+    owned = [subject for subject in subjects if owner_of(subject) is Owner.TENANT]
     tenants = set(map(tenant_of, owned))
     if len(tenants) > 1:
         record.meta.tenant = ""
@@ -119,7 +121,7 @@ def app_named(store: Store, tenant: str, target: str) -> str:
     found: list[Any] = list(filter(None, (store.get(kind, target) for kind in (objects.Task, objects.Service))))
     if not found and target and not slash:
         found = store.table(objects.Service).grouped(_name, target.partition(".")[0])
-    apps = {each.app for each in found if tenant_of(each) == tenant}
+    apps = {entry.app for entry in found if tenant_of(entry) == tenant}
     return apps.pop() if len(apps) == 1 else ""
 
 
@@ -129,7 +131,9 @@ def _name(service: objects.Service) -> tuple[str]:
 
 def _fields(message: Any, prefix: str, depth: int) -> Iterator[tuple[str, str]]:
     given = dict(message.ListFields())
-    given.update({each: 0 for each in message.DESCRIPTOR.fields if each.name in _NAMED_BY_ZERO and each not in given})
+    given.update(
+        {field: 0 for field in message.DESCRIPTOR.fields if field.name in _NAMED_BY_ZERO and field not in given}
+    )
     for field, content in given.items():
         if field.name in _LEFT_OUT and field.type != FieldDescriptor.TYPE_BOOL:
             continue

@@ -78,7 +78,7 @@ class AuditIndex:
             held = self.store.table(AuditRecord).held()
             self.entries = []
             self.size_bytes = 0
-            self._append(AuditRecord.FromString(each) if isinstance(each, bytes) else each for each in held)
+            self._append(AuditRecord.FromString(entry) if isinstance(entry, bytes) else entry for entry in held)
             self._revision = self.store.revision
         elif batch.revision > self._revision:
             changes = [change for change in batch.changes if change.table == TABLE]

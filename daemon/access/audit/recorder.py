@@ -115,7 +115,7 @@ class Recorder:
 
         writer = self._voter.leading().writer
         if self._is_disk_full():
-            size_bytes = self._full_disk_bytes + sum(each.ByteSize() for each in records)
+            size_bytes = self._full_disk_bytes + sum(record.ByteSize() for record in records)
             if size_bytes > FULL_DISK_BYTES_MAX:
                 raise Refused("the leader's disk is full", Kind.EXHAUSTED)
             self._full_disk_bytes = size_bytes
@@ -172,7 +172,7 @@ class Recorder:
         self._folding, self._window_ends_s = Folding(), float("inf")
 
     async def _store_waiting(self) -> bool:
-        records = [each.record for each in islice(self._waiting, BATCH_RECORDS_MAX)]
+        records = [entry.record for entry in islice(self._waiting, BATCH_RECORDS_MAX)]
         try:
             await self._send(records)
         except Refused as refused:

@@ -69,8 +69,10 @@ def values_of(claims: Claims, name: str) -> list[str]:
     """Returns a claim as a list of strings. A name that is not a claim is read as a path: `realm_access.roles`."""
     value = _at(claims, name)
     items = value if isinstance(value, list | dict) else [value]  # some providers list roles as an object's keys
-    flat = [each for item in items for each in (item if isinstance(item, list) else [item])]
-    return [str(each).lower() if isinstance(each, bool) else str(each) for each in flat if isinstance(each, str | int)]
+    flat = [value for item in items for value in (item if isinstance(item, list) else [item])]
+    return [
+        str(value).lower() if isinstance(value, bool) else str(value) for value in flat if isinstance(value, str | int)
+    ]
 
 
 def matches(pattern: str, text: str) -> bool:
@@ -151,7 +153,9 @@ def _meets(provider: OidcProvider, rule: OidcRule, claims: Claims) -> bool:
         return False
     if "email" in rule.claims and values_of(claims, "email_verified") != ["true"]:
         return False
-    return all(any(matches(pattern, each) for each in values_of(claims, name)) for name, pattern in rule.claims.items())
+    return all(
+        any(matches(pattern, value) for value in values_of(claims, name)) for name, pattern in rule.claims.items()
+    )
 
 
 def _at(value: Any, path: str) -> Any:
@@ -160,7 +164,7 @@ def _at(value: Any, path: str) -> Any:
     if path in value:
         return value[path]
     inner = (_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
-    return next((each for each in inner if each is not None), None)
+    return next((candidate for candidate in inner if candidate is not None), None)
 
 
 def _text(claims: Claims, name: str) -> str:

@@ -94,7 +94,7 @@ class OidcExchange:
 
     def _issuer(self, provider: OidcProvider) -> Issuer:
         current = self._voter.store.table(OidcProvider)
-        self._issuers = {key: each for key, each in self._issuers.items() if current.get(key) == each.provider}
+        self._issuers = {key: issuer for key, issuer in self._issuers.items() if current.get(key) == issuer.provider}
         if provider.meta.id not in self._issuers:
             secret = unseal_field(self._voter.identity, provider, "sealed_client_secret").decode()
             self._issuers[provider.meta.id] = Issuer(provider, secret, self._web)

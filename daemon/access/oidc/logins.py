@@ -41,9 +41,9 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
         raise Refused(f"provider {provider.meta.name} was changed meanwhile; try again", Kind.UNAVAILABLE)
     identity = OidcIdentity(issuer=provider.issuer, subject=claims["sub"], provider_id=provider.meta.id)
     known = [
-        each
-        for each in store.table(Account)
-        if (each.oidc.issuer, each.oidc.subject) == (identity.issuer, identity.subject)
+        account
+        for account in store.table(Account)
+        if (account.oidc.issuer, account.oidc.subject) == (identity.issuer, identity.subject)
     ]
     for account in known:
         if account.revoked_unix_ms:
@@ -52,7 +52,9 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
     is_person = provider.kind == OidcProvider.KIND_LOGIN
     rules = matching_rules(provider, all_rules, claims)
     ids = {rule.meta.id for rule in rules}
-    before = next((each for each in known if each.oidc == identity and (is_person or rule_ids(each) == ids)), None)
+    before = next(
+        (account for account in known if account.oidc == identity and (is_person or rule_ids(account) == ids)), None
+    )
     if not rules:
         if before is not None and rule_ids(before):
             draft.update(without_rules(before, rule_ids(before), draft.now_unix_ms))

@@ -119,11 +119,11 @@ def plan_remove_provider(draft: Draft, name: str) -> list[str]:
     draft.delete(provider)
     for rule in rules_of(draft.store, provider):
         draft.delete(rule)
-    ended = [each for each in draft.store.table(Account) if each.oidc.provider_id == provider.meta.id]
-    ended = [each for each in ended if not each.revoked_unix_ms]
+    ended = [account for account in draft.store.table(Account) if account.oidc.provider_id == provider.meta.id]
+    ended = [account for account in ended if not account.revoked_unix_ms]
     for account in ended:
         draft.delete(account)
-    return sorted(each.meta.name for each in ended)
+    return sorted(account.meta.name for account in ended)
 
 
 def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
@@ -162,10 +162,10 @@ def plan_remove_rule(draft: Draft, name: str) -> list[str]:
     if rule is None:
         raise Refused(f"there is no rule {name[:64]!r}; `fairway auth rule ls` lists them", Kind.NOT_FOUND)
     draft.delete(rule)
-    holders = [each for each in draft.store.table(Account) if rule.meta.id in rule_ids(each)]
+    holders = [account for account in draft.store.table(Account) if rule.meta.id in rule_ids(account)]
     for account in holders:
         draft.update(without_rules(account, {rule.meta.id}, draft.now_unix_ms))
-    return sorted(each.meta.name for each in holders)
+    return sorted(holder.meta.name for holder in holders)
 
 
 def rule_ids(account: Account) -> set[str]:

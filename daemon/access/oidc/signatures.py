@@ -31,10 +31,10 @@ def signing_keys(key_set: Any) -> list[jwk.Key]:
     """Leaves out keys that are malformed, of an unknown type or not for signatures (RFC 7517, section 5)."""
     listed = key_set.get("keys")
     found = []
-    for each in listed[:KEYS_MAX] if isinstance(listed, list) else ():
+    for entry in listed[:KEYS_MAX] if isinstance(listed, list) else ():
         with contextlib.suppress(*_MALFORMED):
-            if each["kty"] in ("RSA", "EC", "OKP") and each.get("use", "sig") == "sig":
-                found.append(jwk.import_key(each, each["kty"]))
+            if entry["kty"] in ("RSA", "EC", "OKP") and entry.get("use", "sig") == "sig":
+                found.append(jwk.import_key(entry, entry["kty"]))
     return found
 
 

@@ -44,7 +44,9 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     routes = [route for spec in specs for route in spec.http.routes]
     hosts = sorted({host for route in routes for host in hosts_of(route)}, key=lambda host: (len(host), host))
     ports = {port.published for spec in specs for port in spec.ports if port.published}
-    backed_up_to = {name for each in volumes for name in (each.backup.target, each.backup_status.good.snapshot.target)}
+    backed_up_to = {
+        name for volume in volumes for name in (volume.backup.target, volume.backup_status.good.snapshot.target)
+    }
     used = {
         "domains": [
             host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _covered(host, tenant.domains)
@@ -54,11 +56,11 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
         ],
         "addresses": [_cidr(address) for spec in specs for address in spec.floating_addresses],
         "issuers": [route.tls.issuer for route in routes if route.tls.issuer not in ("", CLUSTER_ISSUER)],
-        "pools": [pool for each in volumes for pool in _pools(each) if pool not in ("", DEFAULT_POOL)],
-        "backup_targets": [each for each in usable_targets(store, name) if each in backed_up_to],
-        "csi_plugins": [each.storage.plugin for each in volumes if each.storage.plugin],
+        "pools": [pool for volume in volumes for pool in _pools(volume) if pool not in ("", DEFAULT_POOL)],
+        "backup_targets": [target for target in usable_targets(store, name) if target in backed_up_to],
+        "csi_plugins": [volume.storage.plugin for volume in volumes if volume.storage.plugin],
         "csi_parameters": [
-            f"{key}={value}" for each in volumes for key, value in sorted(each.storage.parameters.items())
+            f"{key}={value}" for volume in volumes for key, value in sorted(volume.storage.parameters.items())
         ],
     }
     yield (
@@ -71,10 +73,10 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     yield "it gets its own copies of the images that it uses; registry logins are not copied"
     for field in TENANT.fields:
         if new := [
-            each for each in dict.fromkeys(used.get(field.target, ())) if each not in getattr(tenant, field.target)
+            value for value in dict.fromkeys(used.get(field.target, ())) if value not in getattr(tenant, field.target)
         ]:
             getattr(tenant, field.target).extend(new)
-            yield f"it is granted what it uses: {' '.join(f'--{field.key} {each}' for each in new)}"
+            yield f"it is granted what it uses: {' '.join(f'--{field.key} {value}' for value in new)}"
     if (priority := max((spec.precedence.priority for spec in specs), default=0)) > 0 and not tenant.priority_max:
         tenant.priority_max = priority
         yield f"it is granted what it uses: --max-priority {priority}"
@@ -88,8 +90,8 @@ def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission
     owned = TenantObjects(store, tenant.meta.name)
     permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
-    running = [(each.app, each.meta.name, each.spec) for each in owned.all(objects.Service)]
-    running += [(each.app, each.service, spec_of(each)) for each in owned.all(objects.Task) if alive(each)]
+    running = [(service.app, service.meta.name, service.spec) for service in owned.all(objects.Service)]
+    running += [(task.app, task.service, spec_of(task)) for task in owned.all(objects.Task) if alive(task)]
     requests: dict[tuple[Requester, HostAccess], None] = {}
     for app, service, spec in running:
         requester = Requester(tenant.meta.name, app, permission_service_name(service, spec))

@@ -29,9 +29,9 @@ Overlap = Callable[[str, str], bool]
 def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant) -> None:
     """Raises Refused (CONFLICT) if a grant that is new in `after` overlaps what another tenant has or uses."""
     name = after.meta.name
-    services = [each for each in store.table(objects.Service) if each.meta.tenant != name]
+    services = [service for service in store.table(objects.Service) if service.meta.tenant != name]
     for word, field, overlap, in_use in _EXCLUSIVE:
-        for granted in (each for each in getattr(after, field) if each not in getattr(before, field)):
+        for granted in (value for value in getattr(after, field) if value not in getattr(before, field)):
             for other in other_isolated_tenants(store, name):
                 for theirs in getattr(other, field):
                     if overlap(theirs, granted) or overlap(granted, theirs):
@@ -39,7 +39,7 @@ def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant)
                             f"the {word} {granted} overlaps {theirs} of tenant {other.meta.name}", Kind.CONFLICT
                         )
             for service in services:
-                for used in (each for each in in_use(service.spec) if overlap(each, granted)):
+                for used in (value for value in in_use(service.spec) if overlap(value, granted)):
                     raise Refused(
                         f"the {word} {granted} cannot be granted: service {name_in_cluster(service)} uses {used}",
                         Kind.CONFLICT,
@@ -76,7 +76,7 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     if moving := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
         yield f"{plural(moving, 'task')} will move because of the pool, if another host fits"
     if stranded := sorted(
-        name_in_cluster(each) for each in store.table(objects.Volume).where(is_named) if misplaced(each)
+        name_in_cluster(volume) for volume in store.table(objects.Volume).where(is_named) if misplaced(volume)
     ):
         yield (
             f"tasks cannot start again where {names_text(stranded, 'volumes', 10)} are; "
@@ -87,13 +87,13 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 def hosts_for(store: Store, tenant: objects.Tenant) -> list[objects.Node]:
     """Returns the hosts that accept the tenant's tasks, even before the leader has recorded the pools in the nodes."""
     own = constraints.parse_all(tenant.host_constraints)
-    others = [each for each in other_isolated_tenants(store, tenant.meta.name) if each.exclusive_hosts]
-    reserved = [] if tenant.exclusive_hosts else [constraints.parse_all(each.host_constraints) for each in others]
+    others = [other for other in other_isolated_tenants(store, tenant.meta.name) if other.exclusive_hosts]
+    reserved = [] if tenant.exclusive_hosts else [constraints.parse_all(other.host_constraints) for other in others]
     return [
         node
         for node in store.table(objects.Node)
         if constraints.first_refusal(own, node) is None
-        and all(constraints.first_refusal(each, node) for each in reserved)
+        and all(constraints.first_refusal(constraint_set, node) for constraint_set in reserved)
     ]
 
 
@@ -108,7 +108,7 @@ _EXCLUSIVE: tuple[tuple[str, str, Overlap, Callable[[objects.ServiceSpec], Itera
         "port range",
         "port_ranges",
         _ports_overlap,
-        lambda spec: (str(each.published) for each in spec.ports if each.published),
+        lambda spec: (str(port.published) for port in spec.ports if port.published),
     ),
     (
         "address range",

@@ -92,9 +92,9 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
         adoption = list(grant_what_is_used(store, after))
         adopt_images(draft, name)
         if kept := permissions_to_keep(store, after):
-            for each in kept:
-                each.actor = actor
-                each.since_unix_ms = draft.now_unix_ms
+            for permission in kept:
+                permission.actor = actor
+                permission.since_unix_ms = draft.now_unix_ms
             set_permissions(draft, [*permissions_of(store), *kept])
             adoption.append(
                 f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
@@ -112,7 +112,7 @@ def plan_update_tenant(draft: Draft, request: SetTenantRequest) -> SetTenantRepl
     after = _with_backup_targets(draft.store, before)
     _apply(request, after)
     if not after.isolated and (
-        keys := [f"--{each.key}" for each in ISOLATED_ONLY_FIELDS if getattr(after, each.target)]
+        keys := [f"--{field.key}" for field in ISOLATED_ONLY_FIELDS if getattr(after, field.target)]
     ):
         hint = "" if request.name == DEFAULT_TENANT else f"; `fairway tenant create {request.name}` isolates it"
         raise Refused(f"only an isolated tenant takes {', '.join(keys)}, and {request.name} is not isolated{hint}")
@@ -153,12 +153,12 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
             message.ClearField(name)
         if isinstance(field.kind, TextList):
             entries = getattr(message, name)
-            for each in _entries(field, request.remove):
-                if each not in entries:
-                    raise Refused(f"tenant {tenant.meta.name} has no {field.key} {each}", Kind.NOT_FOUND)
-                entries.remove(each)
-            entries.extend(each for each in _entries(field, request.set) if each not in entries)
-        elif any(each.name == name for each, _ in given.ListFields()):
+            for entry in _entries(field, request.remove):
+                if entry not in entries:
+                    raise Refused(f"tenant {tenant.meta.name} has no {field.key} {entry}", Kind.NOT_FOUND)
+                entries.remove(entry)
+            entries.extend(entry for entry in _entries(field, request.set) if entry not in entries)
+        elif any(field.name == name for field, _ in given.ListFields()):
             setattr(message, name, getattr(given, name))
     findings = Diagnostics()
     check_written_quota(tenant)
@@ -188,10 +188,12 @@ def _validate_and_build_reply(
             warnings.extend(stopped_backups(store, after.meta.name, target))
     for target in sorted({*after.backup_targets} - {*explicitly_granted_targets(store, after.meta.name)}):
         warnings.extend(sharing_warnings(find_target(store, target), [after]))
-    fields = (each for each in SETTINGS.fields if isinstance(each.kind, TextList) and each.target != "host_constraints")
-    if any(set(getattr(before, each.target)) - set(getattr(after, each.target)) for each in fields):
+    fields = (
+        field for field in SETTINGS.fields if isinstance(field.kind, TextList) and field.target != "host_constraints"
+    )
+    if any(set(getattr(before, field.target)) - set(getattr(after, field.target)) for field in fields):
         warnings.append("deployed services keep running with their previous grants")
-    defaults = {(each.cpu_limit_default_millis, each.memory_limit_default_bytes) for each in (before, after)}
+    defaults = {(tenant.cpu_limit_default_millis, tenant.memory_limit_default_bytes) for tenant in (before, after)}
     if len(defaults) > 1 and TenantObjects(store, after.meta.name).all(objects.Service):
         warnings.append("services get the default limits at their next deploy")
     return SetTenantReply(
@@ -206,10 +208,10 @@ def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[T
     tenants = [find_tenant(store, name)] if name else store.table(objects.Tenant)
     strictness = Strictness(store)
     if without_usage:
-        return [TenantView(tenant=each) for each in sorted(tenants, key=tenant_of)]
+        return [TenantView(tenant=tenant) for tenant in sorted(tenants, key=tenant_of)]
     owned = TenantObjects(store, name)
-    ordered = (_with_backup_targets(store, each) for each in sorted(tenants, key=tenant_of))
-    return [_view(owned.of(each.meta.name), each, strictness) for each in ordered]
+    ordered = (_with_backup_targets(store, tenant) for tenant in sorted(tenants, key=tenant_of))
+    return [_view(owned.of(tenant.meta.name), tenant, strictness) for tenant in ordered]
 
 
 def _view(owned: TenantObjects, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
@@ -241,20 +243,22 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
         volume.trash.foreign = True
         volume.settings.ClearField("backup")
         volume.settings.ClearField("backup_status")
-    for kind in (each for each in KINDS if each.owner is Owner.TENANT and each.message is not objects.Volume):
+    for kind in (kind for kind in KINDS if kind.owner is Owner.TENANT and kind.message is not objects.Volume):
         found: list[Any] = owned.all(kind.message)
         for stored in found:
-            for each in (stored, *leases_held_by(store, stored.meta.id)):
-                draft.delete(each)
+            for item in (stored, *leases_held_by(store, stored.meta.id)):
+                draft.delete(item)
         if kind.message is not objects.Tenant:
             note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
     for certificate in owned.all(Certificate):
         draft.delete(certificate)
-    kept = [each for each in permissions_of(store) if each.tenant != name]
+    kept = [permission for permission in permissions_of(store) if permission.tenant != name]
     if count := len(permissions_of(store)) - len(kept):
         set_permissions(draft, kept)
         note("permissions", count)
-    accounts = [deepcopy(each) for each in store.table(Account) if any(grant.tenant == name for grant in each.grants)]
+    accounts = [
+        deepcopy(account) for account in store.table(Account) if any(grant.tenant == name for grant in account.grants)
+    ]
     for account in accounts:
         grants = [grant for grant in account.grants if grant.tenant != name]
         del account.grants[:]
@@ -276,7 +280,7 @@ def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
     if apps := sorted(app.meta.name for app in owned.all(objects.App)):
         listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"
-    if volumes := sorted(full_name(each) for each in owned.all(objects.Volume) if is_listed(each)):
+    if volumes := sorted(full_name(volume) for volume in owned.all(objects.Volume) if is_listed(volume)):
         listed = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has volumes ({listed}); remove each with `fairway volume rm NAME --tenant {name}`"
     if len(owned.all(objects.Service)) + len(owned.all(objects.Task)):
@@ -286,8 +290,8 @@ def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
 def _foreign_policy_blockers(store: Store, name: str) -> Iterator[str]:
     """Yields a problem for each policy of another tenant that names this one. It would admit a later tenant of this
     name, and removing a peer from a rule can widen the rule."""
-    owners: list[tuple[str, Any, Any]] = [("policy", each, each) for each in store.table(objects.Policy)]
-    owners += [("the policy of service", each, each.spec.policy) for each in store.table(objects.Service)]
+    owners: list[tuple[str, Any, Any]] = [("policy", policy, policy) for policy in store.table(objects.Policy)]
+    owners += [("the policy of service", service, service.spec.policy) for service in store.table(objects.Service)]
     for label, owner, policy in owners:
         if tenant_of(owner) != name and _selects(policy, name):
             yield (
@@ -300,9 +304,9 @@ def _selects(message: Any, tenant: str) -> bool:
     if isinstance(message, objects.PolicySelector):
         return message.tenant == tenant
     parts = (
-        each
+        item
         for field, value in message.ListFields()
         if field.message_type is not None and field.name != "meta"
-        for each in (value if field.is_repeated else [value])
+        for item in (value if field.is_repeated else [value])
     )
-    return any(_selects(each, tenant) for each in parts)
+    return any(_selects(part, tenant) for part in parts)

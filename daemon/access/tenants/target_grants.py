@@ -24,12 +24,14 @@ NAMES_SHOWN_MAX = 20
 
 
 def usable_targets(store: Store, tenant: str) -> list[str]:
-    return sorted(each.meta.name for each in unfiltered(store).table(BackupTarget) if may_use(store, each, tenant))
+    return sorted(
+        target.meta.name for target in unfiltered(store).table(BackupTarget) if may_use(store, target, tenant)
+    )
 
 
 def explicitly_granted_targets(store: Store, tenant: str) -> list[str]:
     """Returns the targets that name the tenant, and so stay usable when it becomes isolated."""
-    return sorted(each.meta.name for each in unfiltered(store).table(BackupTarget) if tenant in each.tenants)
+    return sorted(target.meta.name for target in unfiltered(store).table(BackupTarget) if tenant in target.tenants)
 
 
 def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> None:
@@ -42,7 +44,7 @@ def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
     """Lets the tenant, as it will be, use exactly these targets. Raises Refused (NOT_FOUND)."""
     store = draft.store
     name = tenant.meta.name
-    wanted_ids = {find_target(store, each).meta.id for each in wanted}
+    wanted_ids = {find_target(store, target_name).meta.id for target_name in wanted}
     for before in unfiltered(store).table(BackupTarget):
         is_open = not before.tenants or NOT_ISOLATED in before.tenants
         implied = is_open and not tenant.isolated
@@ -58,8 +60,8 @@ def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
 
 def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
     """Yields a warning if the tenant has volumes that name this target, which it may no longer use."""
-    volumes = (each for each in unfiltered(store).table(Volume) if each.backup.target == target)
-    if names := sorted(name_in_cluster(each) for each in volumes if tenant_of(each) == tenant):
+    volumes = (volume for volume in unfiltered(store).table(Volume) if volume.backup.target == target)
+    if names := sorted(name_in_cluster(volume) for volume in volumes if tenant_of(volume) == tenant):
         if len(names) > NAMES_SHOWN_MAX:
             names[NAMES_SHOWN_MAX:] = [f"{len(names) - NAMES_SHOWN_MAX} more volumes"]
         listed = names_text(names, "volumes", len(names))
@@ -70,7 +72,7 @@ def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
 def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterator[str]:
     """Warns about isolated tenants that share the target: restic has no keys for part of a repository."""
     users = {*target.tenants} - {NOBODY} if target.tenants else {NOT_ISOLATED}
-    sharing = {each.meta.name: each.quota for each in tenants if each.isolated and users - {each.meta.name}}
+    sharing = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.isolated and users - {tenant.meta.name}}
     for name, quota in sorted(sharing.items()):
         fills = "without a quota of --backups it can fill it, and " * (not quota.HasField("backup_bytes"))
         yield (
@@ -80,4 +82,4 @@ def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterato
 
 
 def _not_isolated(store: Store) -> set[str]:
-    return {DEFAULT_TENANT, *(each.meta.name for each in unfiltered(store).table(Tenant) if not each.isolated)}
+    return {DEFAULT_TENANT, *(tenant.meta.name for tenant in unfiltered(store).table(Tenant) if not tenant.isolated)}

@@ -69,18 +69,18 @@ class Boot:
         return [item.endpoint for _, item in self._view.items_of("endpoint") if item.endpoint.service_id == service_id]
 
     def _why_wait(self, task: Task, needed: list[tuple[Dependency, list[Endpoint]]]) -> str:
-        here = [each for each in self._view.tasks if (each.meta.tenant, each.app) == (task.meta.tenant, task.app)]
+        here = [other for other in self._view.tasks if (other.meta.tenant, other.app) == (task.meta.tenant, task.app)]
         for dependency, endpoints in needed:
             if not self._is_met(dependency, endpoints, here):
                 return f"it starts after {dependency.service}"
-        if member := waits_for(task, (each for each in here if each.service_id == task.service_id)):
+        if member := waits_for(task, (other for other in here if other.service_id == task.service_id)):
             return f"it starts after {member}"
         return NO_FILES if task.spec.container.files and not self._has_files(task.meta.id) else ""
 
     def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], here: list[Task]) -> bool:
         """Returns whether the dependency is up on any host, or the task ran without it before."""
-        own = [each for each in here if each.service == dependency.service and wanted(each) and not done_well(each)]
+        own = [task for task in here if task.service == dependency.service and wanted(task) and not done_well(task)]
         needs_health = dependency.condition == dependency.CONDITION_HEALTHY
-        if any(each.status.ready if needs_health else each.status.pid for each in filter(alive, own)):
+        if any(task.status.ready if needs_health else task.status.pid for task in filter(alive, own)):
             return True
         return any(map(self.is_confirmed, endpoints)) or not (own or endpoints)

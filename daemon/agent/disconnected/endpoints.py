@@ -98,7 +98,7 @@ class EndpointMonitor:
     def _has_booted(self) -> bool:
         """Returns whether this daemon has never heard a leader, and tasks of its saved view have lost their process."""
         statuses = () if self._view.complete else [task.status for task in self._view.tasks if wanted(task)]
-        return any(each.host_restarts or (each.started_unix_ms and not each.pid) for each in statuses)
+        return any(status.host_restarts or (status.started_unix_ms and not status.pid) for status in statuses)
 
     def is_confirmed(self, endpoint: Endpoint) -> bool:
         """Returns whether the endpoint's host has itself said that it is ready."""
@@ -179,4 +179,8 @@ def _uniform_services(view: HostView) -> set[str]:
     """Returns the ids of the services in which every ready task gets traffic: they have one version and no primary."""
     versions = {(item.endpoint.service_id, item.endpoint.generation) for _, item in view.items_of("endpoint")}
     counts = Counter(service_id for service_id, _ in versions)
-    return {each for each in counts if counts[each] == 1 and not (view.frontend(each) or Frontend()).follows_primary}
+    return {
+        service_id
+        for service_id in counts
+        if counts[service_id] == 1 and not (view.frontend(service_id) or Frontend()).follows_primary
+    }

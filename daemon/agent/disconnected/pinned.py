@@ -49,7 +49,9 @@ def obstacle(task: Task, view: HostView) -> str:
             return f"another host may have taken over volume {name}"
         if _is_busy(volume):
             return f"an operation on volume {name} is unfinished"
-    names_host = any(each.equal and each.key in _HOST_KEYS for each in constraints.parse_all(spec.constraints))
+    names_host = any(
+        constraint.equal and constraint.key in _HOST_KEYS for constraint in constraints.parse_all(spec.constraints)
+    )
     return "" if names or names_host or has_own_volumes(spec) else "another host may have replaced it"
 
 
@@ -69,12 +71,12 @@ def _is_busy(volume: Volume) -> bool:
 
 def dependencies(task: Task, view: HostView) -> list[tuple[Dependency, Frontend]]:
     """Returns the services that must be up first. A migration does not run again, so its own take its place."""
-    frontends = {each.service: each for each in view.frontends_of(task.meta.tenant, task.app)}
+    frontends = {frontend.service: frontend for frontend in view.frontends_of(task.meta.tenant, task.app)}
     found = []
-    for each in task.spec.depends_on:
-        if each.condition != each.CONDITION_COMPLETED:
-            found.append(each)
-        elif each.service in frontends:
-            names = frontends[each.service].depends_on
-            found += (Dependency(service=name, condition=each.CONDITION_HEALTHY) for name in names)
-    return [(each, frontends.get(each.service, Frontend())) for each in found]
+    for dependency in task.spec.depends_on:
+        if dependency.condition != dependency.CONDITION_COMPLETED:
+            found.append(dependency)
+        elif dependency.service in frontends:
+            names = frontends[dependency.service].depends_on
+            found += (Dependency(service=name, condition=dependency.CONDITION_HEALTHY) for name in names)
+    return [(dependency, frontends.get(dependency.service, Frontend())) for dependency in found]

@@ -21,7 +21,7 @@ POLL_INTERVAL_S = 0.25
 
 def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
     """Returns the name of another kept or pinned task on this host that must start first, or "". Pure."""
-    conditions = {each.service: each.condition for each in task.spec.depends_on}
+    conditions = {dependency.service: dependency.condition for dependency in task.spec.depends_on}
     in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
     for other in here:
         if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not _comes_up(other):

@@ -97,7 +97,7 @@ class DiskGuard:
         self._changed, runners = trio.Event(), self._runners()
         if runners is not None and (self._versions != self._view_versions() or not self._finder.is_complete):
             self._versions = self._view_versions()
-            self._places = await self._finder.find(each for each in self._view.tasks if each.meta.id in runners)
+            self._places = await self._finder.find(task for task in self._view.tasks if task.meta.id in runners)
         await self._locate(self._finder.roots(self._places))
         usages: dict[FileSystem, DiskUsage] = {}
         async with trio.open_nursery() as nursery:
@@ -231,7 +231,11 @@ class DiskGuard:
         self._stop(self._quota_enforcer.verdicts(sizes, self._places, written, self._quota_bytes_by_tenant()))
         if self._reported or sizes.keys() == self._places.keys():  # partial sums would overwrite the stored totals
             isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
-            used = {name: each for name, each in quota.bytes_by_tenant(sizes, self._places).items() if name in isolated}
+            used = {
+                name: used_bytes
+                for name, used_bytes in quota.bytes_by_tenant(sizes, self._places).items()
+                if name in isolated
+            }
             self._reported = quota.to_report(used, self._reported)
             self._reports.written(WrittenBytes(by_tenant=self._reported))
 

@@ -88,7 +88,7 @@ class DiskMeter:
         size_bytes = inodes = 0.0
         with contextlib.suppress(OSError), contextlib.closing(walk(folder)) as entries:
             device = folder.lstat().st_dev
-            for count, status in enumerate((each for _, each in entries if each.st_dev == device), start=1):
+            for count, status in enumerate((info for _, info in entries if info.st_dev == device), start=1):
                 names = 1 if stat.S_ISDIR(status.st_mode) else max(status.st_nlink, 1)
                 size_bytes, inodes = size_bytes + status.st_blocks * 512 / names, inodes + 1 / names
                 if count % ENTRIES_AT_ONCE == 0:

@@ -43,21 +43,24 @@ def min_growth(usage: DiskUsage, resource: int) -> int:
 
 def step(usage: DiskUsage) -> Amount:
     """Returns the change in usage after which locations are measured again; 0 for a resource that is not counted."""
-    return Amount(*(max(usage.free[each] // STEPS, min_growth(usage, each) // 4) for each in RESOURCES))
+    return Amount(*(max(usage.free[resource] // STEPS, min_growth(usage, resource) // 4) for resource in RESOURCES))
 
 
 def has_moved(before: DiskUsage, now: DiskUsage, by: Amount) -> bool:
-    return any(0 < by[each] <= abs(now.used[each] - before.used[each]) for each in RESOURCES)
+    return any(0 < by[resource] <= abs(now.used[resource] - before.used[resource]) for resource in RESOURCES)
 
 
 def poll_s(usage: DiskUsage) -> float:
     """Returns how long the file system may go without a poll."""
-    return max(POLL_S_MIN, min((usage.free[each] / RATE_MAX[each] for each in _counted(usage)), default=float("inf")))
+    return max(
+        POLL_S_MIN,
+        min((usage.free[resource] / RATE_MAX[resource] for resource in _counted(usage)), default=float("inf")),
+    )
 
 
 def is_tight(usage: DiskUsage) -> bool:
     """Returns whether a task could be stopped at this usage, in which case measuring must not be throttled."""
-    return any(usage.free[each] < _margin(usage, each, RATE_MAX[each]) for each in _counted(usage))
+    return any(usage.free[resource] < _margin(usage, resource, RATE_MAX[resource]) for resource in _counted(usage))
 
 
 def with_snapshot(
@@ -75,8 +78,8 @@ def with_snapshot(
             bases[place] = size
         elif place not in known:
             bases[place] = NOTHING if owned.began_empty else size
-    useful = {id(each) for resource in _counted(new.usage) for each in _rising(history, resource)}
-    kept = [each for each in history if id(each) in useful]
+    useful = {id(snapshot) for resource in _counted(new.usage) for snapshot in _rising(history, resource)}
+    kept = [snapshot for snapshot in history if id(snapshot) in useful]
     if bases:
         others = [place for place in new.sizes if place not in bases]
         kept = [replace(old, sizes={place: old.sizes[place] for place in others} | bases) for old in kept]
@@ -87,12 +90,12 @@ def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
     """Returns the snapshots at which a growth window can begin: a step apart, and emptier than all later ones. So
     neither frequent measurements nor fluctuating usage evict older history."""
     found: list[Snapshot] = []
-    for each in history:
-        used = each.usage.used[resource]
+    for snapshot in history:
+        used = snapshot.usage.used[resource]
         while found and found[-1].usage.used[resource] >= used:
             found.pop()
         if not found or used - found[-1].usage.used[resource] >= step(found[-1].usage)[resource]:
-            found.append(each)
+            found.append(snapshot)
     return found[-SNAPSHOTS_MAX:]
 
 
@@ -106,7 +109,7 @@ def culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo
 
 
 def _counted(usage: DiskUsage) -> list[int]:
-    return [each for each in RESOURCES if usage.size[each]]
+    return [resource for resource in RESOURCES if usage.size[resource]]
 
 
 def _margin(usage: DiskUsage, resource: int, rate: float) -> float:
@@ -149,9 +152,9 @@ def _culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInf
 
 def active_writers(owned: LocationInfo, before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
     """Returns the heaviest writers of a shared location, or all of them without figures, as after fallocate(2)."""
-    wrote = {each: max(now.get(each, 0) - before.get(each, 0), 0) for each in owned.writers}
+    wrote = {task_id: max(now.get(task_id, 0) - before.get(task_id, 0), 0) for task_id in owned.writers}
     most = max(wrote.values(), default=0)
-    return [each for each in owned.writers if 4 * wrote[each] >= most or most < SHARED_WRITE_BYTES_MIN]
+    return [task_id for task_id in owned.writers if 4 * wrote[task_id] >= most or most < SHARED_WRITE_BYTES_MIN]
 
 
 def stop_for(reason: DiskStop.Reason.ValueType, place: Location, owned: LocationInfo, size: Amount) -> DiskStop:

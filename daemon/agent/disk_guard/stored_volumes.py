@@ -22,7 +22,7 @@ class StoredVolumes:
     def __init__(self, config: StorageConfig, view: HostView) -> None:
         self._view = view
         self._default_pool = config.volumes_folder
-        self._pools = {each.name: each.path for each in config.pools}
+        self._pools = {pool.name: pool.path for pool in config.pools}
         self._position: int | None = None
         self._volumes: dict[str, Volume] = {}  # by id
         self._ids: dict[tuple[str, str, str], str] = {}  # by tenant, app and name

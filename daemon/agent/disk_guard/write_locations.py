@@ -61,10 +61,14 @@ class WriteLocations:
         return found
 
     async def _ask_containerd(self, tasks: list[objects.Task]) -> None:
-        keys = {(each, task.status.host_restarts): task for task in tasks for each in containers_of(task, task.status)}
+        keys = {
+            (container_id, task.status.host_restarts): task
+            for task in tasks
+            for container_id in containers_of(task, task.status)
+        }
         digests = {task.image_digest for task in tasks}
         self._layers = {key: path for key, path in self._layers.items() if key in keys}
-        self._image_volumes = {digest: each for digest, each in self._image_volumes.items() if digest in digests}
+        self._image_volumes = {digest: volume for digest, volume in self._image_volumes.items() if digest in digests}
         if self._containerd is None:
             self._containerd = max(await self._runtime.spaces.folders(), default=None)
         complete = True

@@ -123,7 +123,7 @@ class FloatingAgent:
         async with trio.open_nursery() as nursery:
             for address in self._renewed_s:
                 nursery.start_soon(probe, address)
-            cut_off = await failsafe.is_cut_off([each for each in self._view.nodes if each.voter], timeout_s)
+            cut_off = await failsafe.is_cut_off([node for node in self._view.nodes if node.voter], timeout_s)
         await trio.sleep_until(started_s + timeout_s)
         self._connected_rounds = 0 if cut_off else self._connected_rounds + 1
         for address, rival in rivals.items():
@@ -141,38 +141,42 @@ class FloatingAgent:
         before = self._kernel.held
         self._assigned = self._own_addresses() if own is not None else []
         self._follow_leader()
-        only_voter = bool(self._assigned) and [each.meta.id for each in self._view.nodes if each.voter] == [
+        only_voter = bool(self._assigned) and [node.meta.id for node in self._view.nodes if node.voter] == [
             self._node_id
         ]
         lease_s = max(self._lease_s, ONLY_VOTER_LEASE_S) if only_voter else self._lease_s
         wanted = {}
-        for each, renewed_s in self._renewed_s.items():
+        for held_address, renewed_s in self._renewed_s.items():
             remaining_s = renewed_s + lease_s - trio.current_time()
             if remaining_s > POLL_INTERVAL_S:
-                news = renewed_s != self._in_kernel_s.get(each) or each not in before
-                wanted[each] = valid_seconds(remaining_s) if news else 0
+                news = renewed_s != self._in_kernel_s.get(held_address) or held_address not in before
+                wanted[held_address] = valid_seconds(remaining_s) if news else 0
         self._in_kernel_s = dict(self._renewed_s)
         try:
             address = own.address if own is not None else ""
             taken, problems = await trio.to_thread.run_sync(self._kernel.hold, wanted, address)
         except NetworkError as error:
             taken, problems = [], [str(error)]
-        for each in problems:
-            if each not in self._problems:
-                logger.warning("%s", each)
+        for held_address in problems:
+            if held_address not in self._problems:
+                logger.warning("%s", held_address)
         self._problems = problems
-        for each in sorted(before - self._kernel.held):
-            logger.info("floating address %s is not here any more", each)
+        for held_address in sorted(before - self._kernel.held):
+            logger.info("floating address %s is not here any more", held_address)
         return taken
 
     def _follow_leader(self) -> None:
         """Ends the leases of addresses that are no longer assigned here, and renews the rest on an acknowledgement."""
-        self._renewed_s = {each: since_s for each, since_s in self._renewed_s.items() if each in self._assigned}
-        self._yielded_s = {each: since_s for each, since_s in self._yielded_s.items() if each in self._assigned}
-        for each in self._assigned:
-            last_s = self._renewed_s.get(each, self._yielded_s.get(each, float("-inf")))
+        self._renewed_s = {
+            address: since_s for address, since_s in self._renewed_s.items() if address in self._assigned
+        }
+        self._yielded_s = {
+            address: since_s for address, since_s in self._yielded_s.items() if address in self._assigned
+        }
+        for address in self._assigned:
+            last_s = self._renewed_s.get(address, self._yielded_s.get(address, float("-inf")))
             if self._acknowledged_s is not None and self._acknowledged_s > last_s:
-                self._renewed_s[each] = self._acknowledged_s
+                self._renewed_s[address] = self._acknowledged_s
 
     def _own_addresses(self) -> list[str]:
         return [

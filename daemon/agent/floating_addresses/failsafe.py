@@ -64,8 +64,8 @@ class Failsafe:
             for voter in voters:
                 nursery.start_soon(probe_hosts, voter)
                 nursery.start_soon(ask, voter)
-        leaders = {self._leaders.get(each, "") for each in reached} - {""}
-        return is_cut_off([each.meta.id for each in voters], reached, leaders)
+        leaders = {self._leaders.get(node_id, "") for node_id in reached} - {""}
+        return is_cut_off([voter.meta.id for voter in voters], reached, leaders)
 
 
 async def leader_of(peers: Peers, voter: objects.Node) -> str | None:

@@ -106,7 +106,7 @@ class GarbageCollector:
                 self._room.folders = await self._observer.image_folders()
                 self._note_needed()
                 systems = await self._observer.file_systems()
-                full = any(each.used_percent >= self._settings.high_percent for each in systems)
+                full = any(file_system.used_percent >= self._settings.high_percent for file_system in systems)
                 steady = garbage_plan.stay_below(systems, self._settings.high_percent, ticker.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # what is needed is not known yet
@@ -129,7 +129,7 @@ class GarbageCollector:
     def cleanup_advice(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""
         systems = {item.file_system for item in self._seen}
-        return {each: garbage_plan.format_freeing(self._seen, each) for each in systems}
+        return {file_system: garbage_plan.format_freeing(self._seen, file_system) for file_system in systems}
 
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False
@@ -146,8 +146,8 @@ class GarbageCollector:
                 systems = await self._observer.file_systems()
                 _, planned = await self._planned(systems, asked)
                 if request.plan_only:
-                    reply.removed.extend(_space_item(each.item, each) for each in planned.removals)
-                    reply.freed_bytes = sum(each.frees_bytes for each in planned.removals)
+                    reply.removed.extend(_space_item(removal.item, removal) for removal in planned.removals)
+                    reply.freed_bytes = sum(removal.frees_bytes for removal in planned.removals)
                 else:
                     await self._execute(planned, systems, reply)
         except Failures as error:
@@ -166,13 +166,13 @@ class GarbageCollector:
         reply = messages.HostSpace(high_percent=settings.high_percent, low_percent=settings.low_percent)
         reply.file_systems.extend(
             messages.FileSystemSpace(
-                path=each.path,
-                holds=each.holds,
-                used_bytes=each.used_bytes,
-                size_bytes=each.size_bytes,
-                used_percent=int(each.used_percent),
+                path=file_system.path,
+                holds=file_system.holds,
+                used_bytes=file_system.used_bytes,
+                size_bytes=file_system.size_bytes,
+                used_percent=int(file_system.used_percent),
             )
-            for each in systems
+            for file_system in systems
         )
         reply.kinds.extend(_kinds(items))
         if with_items:
@@ -199,7 +199,7 @@ class GarbageCollector:
             self._unused_unix_ms.setdefault(image.manifest_digest, now)
         if self._view.complete:
             known = {image.manifest_digest for image in self._view.images} | self._images.needed()
-            self._unused_unix_ms = {each: at for each, at in self._unused_unix_ms.items() if each in known}
+            self._unused_unix_ms = {item_id: at for item_id, at in self._unused_unix_ms.items() if item_id in known}
             self._room.given_up &= known
 
     async def _planned(self, systems: Sequence[FileSystem], asked: Collection[str]) -> tuple[list[Item], GarbagePlan]:
@@ -217,17 +217,17 @@ class GarbageCollector:
             items, planned = await self._planned(systems, ())
             await self._execute(planned, systems, messages.CollectedGarbage())
             after = await self._observer.file_systems()
-        full = [each for each in after if each.used_percent >= self._settings.high_percent]
+        full = [file_system for file_system in after if file_system.used_percent >= self._settings.high_percent]
         self._short = {
-            each.id: garbage_plan.format_retention_reasons(items, each.id) or "nothing on it is Fairway's"
-            for each in full
+            file_system.id: garbage_plan.format_retention_reasons(items, file_system.id) or "nothing on it is Fairway's"
+            for file_system in full
         }
         return not full
 
     async def _execute(
         self, planned: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
     ) -> None:
-        before = {each.id: each for each in systems}
+        before = {file_system.id: file_system for file_system in systems}
         for going in planned.removals:
             item = going.item
             now = before.get(item.file_system)
@@ -244,7 +244,7 @@ class GarbageCollector:
                 continue
             if not removed:
                 continue
-            after = {each.id: each for each in await self._observer.file_systems()}
+            after = {file_system.id: file_system for file_system in await self._observer.file_systems()}
             before = after
             self._freed.add(item.kind, amount=going.frees_bytes)
             self._removed.add(item.kind)
@@ -278,16 +278,18 @@ class GarbageCollector:
 
     def _report(self, systems: Sequence[FileSystem]) -> None:
         high = self._settings.high_percent
-        full = {each.id: each for each in systems if each.used_percent >= high}
-        self._short = {each: why for each, why in self._short.items() if each in full}
+        full = {file_system.id: file_system for file_system in systems if file_system.used_percent >= high}
+        self._short = {system_id: why for system_id, why in self._short.items() if system_id in full}
         self._reports.conditions(
             CONDITION,
             [
                 objects.NodeCondition(
                     kind=CONDITION,
-                    message=f"{full[each].path}: more than {high} % is used, and nothing more can be freed ({why})",
+                    message=(
+                        f"{full[system_id].path}: more than {high} % is used, and nothing more can be freed ({why})"
+                    ),
                 )
-                for each, why in sorted(self._short.items())
+                for system_id, why in sorted(self._short.items())
             ],
         )
 

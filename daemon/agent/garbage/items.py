@@ -44,7 +44,7 @@ def image_items(
     """Returns the items of the image store. `needed` has the digests that tasks here use, and is complete if `sure`.
     `spare` has those that other hosts keep. `known` has the cluster's images, which name their tenants."""
     found = []
-    labels = {each.manifest_digest: _label(each) for each in sorted(known, key=scope_of, reverse=True)}
+    labels = {image.manifest_digest: _label(image) for image in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
         since = unused_unix_ms.get(image.digest, image.came_unix_ms)
         name = labels.get(image.digest) or image.names[0]

@@ -81,13 +81,15 @@ class Observer:
         keep_days = config.garbage.log_keep_days
         found += items_plan.log_items(logged, _device(logs), need.in_use, keep_days, need.sure)
         listed = await self._volumes.list()
-        folders = {each.id: each for each in await trio.to_thread.run_sync(_folders, volumes, counted)}
+        folders = {folder.id: folder for folder in await trio.to_thread.run_sync(_folders, volumes, counted)}
         known = self._view.kept_volumes(listed)
         pairs = [(volume, folders[volume.id]) for volume in listed if volume.id in folders]
         left = [volume.id for volume in listed if not volume.task_id and volume.id not in known]
         unchanged = await self._volumes.unchanged(left) if left else ()
-        trashed = {each.meta.id for each in self._view.volumes if in_trash(each)}
-        trashed |= await trio.to_thread.run_sync(lambda: {each for each in left if pool_note(volumes / each)})
+        trashed = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
+        trashed |= await trio.to_thread.run_sync(
+            lambda: {volume_id for volume_id in left if pool_note(volumes / volume_id)}
+        )
         found += items_plan.volume_items(pairs, _device(volumes), known, need.in_use, need.sure, unchanged, trashed)
         uploads = await trio.to_thread.run_sync(_uploads, state / INCOMING)
         found += items_plan.upload_items(uploads, _device(state), now_unix_ms)
@@ -112,9 +114,9 @@ class _Count:
 
 def _device(path: Path) -> int:
     """Returns the device number of the file system that a folder is on, or will be created on."""
-    for each in (path, *path.parents):
+    for folder in (path, *path.parents):
         try:
-            return each.stat().st_dev
+            return folder.stat().st_dev
         except FileNotFoundError:
             continue
     return 0

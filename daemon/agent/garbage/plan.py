@@ -113,20 +113,20 @@ def plan(
         elif item.keep_ms is not None and now_unix_ms - item.unused_unix_ms >= item.keep_ms:
             take(item, "age")
     short: dict[int, int] = {}
-    for each in file_systems:
-        if each.used_percent < high_percent:
+    for file_system in file_systems:
+        if file_system.used_percent < high_percent:
             continue
-        goal_bytes = _goal_bytes(each, low_percent)
+        goal_bytes = _goal_bytes(file_system, low_percent)
         for item in free:
-            if freed[each.id] >= goal_bytes:
+            if freed[file_system.id] >= goal_bytes:
                 break
             unused_ms = now_unix_ms - item.unused_unix_ms
-            if item.file_system != each.id or not item.by_pressure or unused_ms < PRESSURE_UNUSED_MS_MIN:
+            if item.file_system != file_system.id or not item.by_pressure or unused_ms < PRESSURE_UNUSED_MS_MIN:
                 continue
             if (item.kind, item.id) not in gone:
                 take(item, "disk")
-        if freed[each.id] < goal_bytes:
-            short[each.id] = goal_bytes - freed[each.id]
+        if freed[file_system.id] < goal_bytes:
+            short[file_system.id] = goal_bytes - freed[file_system.id]
     return GarbagePlan(removals, short)
 
 
@@ -188,7 +188,7 @@ def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
 def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:
     """Returns whether no file system can reach `percent` within `seconds`, however fast it is written to."""
     return all(
-        each.used_percent < percent
-        and each.size_bytes * percent / 100 - each.used_bytes > FILL_BYTES_PER_SECOND_MAX * seconds
-        for each in systems
+        file_system.used_percent < percent
+        and file_system.size_bytes * percent / 100 - file_system.used_bytes > FILL_BYTES_PER_SECOND_MAX * seconds
+        for file_system in systems
     )

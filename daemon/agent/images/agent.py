@@ -152,9 +152,9 @@ class ImageAgent:
     def _report_new_names(self) -> None:
         """Repeats the report if content that was already here has been loaded again, and lists only that host."""
         known = self._names
-        self._names = {(each.meta.id, each.manifest_digest) for each in self._view.images}
-        new = (each for each in self._view.images if (each.meta.id, each.manifest_digest) not in known)
-        if any(each.manifest_digest in self._held and self._node_id not in each.node_ids for each in new):
+        self._names = {(image.meta.id, image.manifest_digest) for image in self._view.images}
+        new = (image for image in self._view.images if (image.meta.id, image.manifest_digest) not in known)
+        if any(image.manifest_digest in self._held and self._node_id not in image.node_ids for image in new):
             self._reports.images(self._held, again=True)
 
     async def take_offered(self, sender_id: str, receive: Receive) -> None:

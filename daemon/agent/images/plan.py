@@ -41,7 +41,10 @@ def choose(
     if not sources:
         return None
     place = {source: number for number, source in enumerate(sources)}
-    return min(sources, key=lambda each: (each in doubted, each not in nearby, sending.get(each, 0), place[each]))
+    return min(
+        sources,
+        key=lambda node_id: (node_id in doubted, node_id not in nearby, sending.get(node_id, 0), place[node_id]),
+    )
 
 
 def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], own_id: str) -> Iterator[str]:
@@ -49,7 +52,7 @@ def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], ow
     differently."""
     left = set(digests)
     while left:
-        counts = {digest: sum(digest in each for each in held.values()) for digest in left}
+        counts = {digest: sum(digest in held_digests for held_digests in held.values()) for digest in left}
         rarest = min(left, key=lambda digest: (counts[digest], tie_breaker(own_id, digest)))
         left.discard(rarest)
         yield rarest

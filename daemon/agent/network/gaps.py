@@ -25,10 +25,12 @@ class Gaps:
     def held(self, view: HostView, endpoints: KeyedCollection[Endpoint], now_s: float) -> list[str]:
         """Returns the ids of those services. Clients of a primary are refused, since they try again sooner then."""
         for pair in self._endpoints.advance(endpoints):
-            for each, step in zip(pair, (-1, 1), strict=True):
-                if each is not None and (each.ready or each.stopping):
-                    count(self._serving, (each.service_id,), step)
-                    self._until_s[each.service_id] = now_s + HOLD_S
-        self._until_s = {each: s for each, s in self._until_s.items() if s > now_s and each not in self._serving}
+            for endpoint, step in zip(pair, (-1, 1), strict=True):
+                if endpoint is not None and (endpoint.ready or endpoint.stopping):
+                    count(self._serving, (endpoint.service_id,), step)
+                    self._until_s[endpoint.service_id] = now_s + HOLD_S
+        self._until_s = {
+            service_id: s for service_id, s in self._until_s.items() if s > now_s and service_id not in self._serving
+        }
         frontends = filter(None, map(view.frontend, self._until_s))
-        return [each.service_id for each in frontends if not (each.idle or each.follows_primary)]
+        return [frontend.service_id for frontend in frontends if not (frontend.idle or frontend.follows_primary)]

@@ -35,13 +35,15 @@ class HttpServices:
         self._cluster_version = view.version("cluster")
         if told is None or version != self._cluster_version or any(self._concerns(key, view) for key in told):
             every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
-            apps = self._apps = {(each.tenant, each.app) for each in every if _uses_proxy(each)}
-            self._current = sorted((e for e in every if (e.tenant, e.app) in apps), key=lambda each: each.service_id)
-            self._keys = {f"frontend/{each.service_id}" for each in self._current}
+            apps = self._apps = {(service.tenant, service.app) for service in every if _uses_proxy(service)}
+            self._current = sorted(
+                (e for e in every if (e.tenant, e.app) in apps), key=lambda service: service.service_id
+            )
+            self._keys = {f"frontend/{service.service_id}" for service in self._current}
             self._proxies_call_hosts = any(
-                route.rate_limit.cluster_wide or each.service_id == WEB_PAGE
-                for each in self._current
-                for route in (*each.http.routes, each.http.mesh.calls)
+                route.rate_limit.cluster_wide or service.service_id == WEB_PAGE
+                for service in self._current
+                for route in (*service.http.routes, service.http.mesh.calls)
             )
         if not self._current and not self.services:
             return
@@ -49,10 +51,12 @@ class HttpServices:
         for task in view.tasks:
             if task.address and not ended(task):
                 here.setdefault(task.service_id, []).append(task.address)
-        leaving = {each for each in self.members.keys() & here.keys() if view.frontend(each) is None}
-        self.services = self._current + [_unreachable(each) for each in self.services if each.service_id in leaving]
-        meshed = (each.service_id for each in self.services if each.http.HasField("mesh"))
-        self.members = {each: sorted(here[each]) for each in meshed if each in here}
+        leaving = {service_id for service_id in self.members.keys() & here.keys() if view.frontend(service_id) is None}
+        self.services = self._current + [
+            _unreachable(service) for service in self.services if service.service_id in leaving
+        ]
+        meshed = (service.service_id for service in self.services if service.http.HasField("mesh"))
+        self.members = {service_id: sorted(here[service_id]) for service_id in meshed if service_id in here}
 
     def _concerns(self, key: str, view: HostView) -> bool:
         """Returns whether a changed frontend belonged, or now belongs, to an app that uses the proxy."""
@@ -67,16 +71,18 @@ class HttpServices:
         endpoints = self.endpoints(view)
         if self._mesh[0] != (basis := (self.services, self.members, endpoints)):
             ports = set()
-            for each in filter(mesh_port, self.services):
-                tasks = [one.address for one in endpoints[each.service_id]] + self.members.get(each.service_id, [])
-                ports |= {(address, mesh_port(each)) for address in (each.vip, *tasks) if address}
-            addresses = frozenset(address for each in self.members.values() for address in each)
+            for service in filter(mesh_port, self.services):
+                tasks = [one.address for one in endpoints[service.service_id]] + self.members.get(
+                    service.service_id, []
+                )
+                ports |= {(address, mesh_port(service)) for address in (service.vip, *tasks) if address}
+            addresses = frozenset(address for member in self.members.values() for address in member)
             self._mesh = basis, Mesh(addresses, frozenset(ports))
         return self._mesh[1]
 
     def endpoints(self, view: HostView) -> dict[str, list[Endpoint]]:
         """Returns the endpoints of `services`, by service id. Each list stays the same object until it changes."""
-        found = self._endpoints.of(view, (each.service_id for each in self.services))
+        found = self._endpoints.of(view, (service.service_id for service in self.services))
         if WEB_PAGE in found:
             if self._page[0] != view.version("node"):
                 self._page = view.version("node"), page_endpoints(view.nodes)
@@ -109,7 +115,10 @@ class _EndpointsByService:
                 service_id = self._service_of[key] = item.endpoint.service_id
                 self._lists.pop(service_id, None)
                 self._items.setdefault(service_id, {})[key] = item.endpoint
-        self._lists = {each: self._lists.get(each) or list(self._items.get(each, {}).values()) for each in service_ids}
+        self._lists = {
+            service_id: self._lists.get(service_id) or list(self._items.get(service_id, {}).values())
+            for service_id in service_ids
+        }
         return dict(self._lists)
 
 

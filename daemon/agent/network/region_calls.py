@@ -36,7 +36,7 @@ class RegionCalls:
 
     def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
         """Updates the values from the view. `services` must include all exported services."""
-        exported = [each for each in services if each.HasField("export")]
+        exported = [service for service in services if service.HasField("export")]
         node = view.node(self._node_id)
         cluster = view.cluster
         if node is None or cluster is None or not (exported or view.count("import")):
@@ -52,7 +52,7 @@ class RegionCalls:
             if task.address and not ended(task):
                 here.setdefault(task.service_id, []).append(task.address)
         # A service that is being removed goes on calling until its tasks here have ended.
-        before = {each.caller.service_id: each.caller for each in self.crossings}
+        before = {crossing.caller.service_id: crossing.caller for crossing in self.crossings}
         found = ((view.frontend(key) or before.get(key), tuple(sorted(here[key]))) for key in sorted(here))
         callers = [(service, addresses) for service, addresses in found if service is not None]
         basis = (exported, callers, serves_ingress(node), cluster.region, *map(view.version, _KINDS))
@@ -66,12 +66,14 @@ class RegionCalls:
         self.offers = []
         for caller, addresses in callers:
             self.boundary.run(caller.service_id, self._add_calls, caller, addresses, exported)
-        peers = sorted((item.region for _, item in view.items_of("region")), key=lambda each: each.name)
+        peers = sorted((item.region for _, item in view.items_of("region")), key=lambda region: region.name)
         for target in exported if serves_ingress(node) else ():
             self.boundary.run(target.service_id, self._add_export, target, peers)
         self.boundary.end_round()
-        triples = frozenset((source, each.vip, each.port) for each in self.crossings for source in each.sources)
-        regions = model.Regions(cluster.region, tuple(each for _, each in self._remotes[1]), triples)
+        triples = frozenset(
+            (source, crossing.vip, crossing.port) for crossing in self.crossings for source in crossing.sources
+        )
+        regions = model.Regions(cluster.region, tuple(imported for _, imported in self._remotes[1]), triples)
         self.regions = self.regions if regions == self.regions else regions
 
     def retry(self) -> None:
@@ -83,7 +85,7 @@ class RegionCalls:
         if self._remotes[0] != (versions := (view.version("region"), view.version("import"))):
             peers = {item.region.name: item.region for _, item in view.items_of("region")}
             imports = (import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda e: e[0]))
-            found = [(peers[each.region], each) for each in imports if each.region in peers]
+            found = [(peers[imported.region], imported) for imported in imports if imported.region in peers]
             self._remotes = versions, sorted(found, key=lambda pair: _distance(pair[0]))
 
     def _add_calls(self, caller: Frontend, addresses: tuple[str, ...], exported: Sequence[Frontend]) -> None:
@@ -96,9 +98,9 @@ class RegionCalls:
             if may_call(reach.policies, reach.networks, source, target, port.number)
         ]
         self.crossings += [Crossing(caller, addresses, e.target.vip, e.port, e) for e in allowed if e.target.vip]
-        for target in (each for each in exported if each.export.failover and each.vip):
-            for port in (each for each in target.export.ports if reach.allows(caller, target, each)):
-                found = [each for each in allowed if _is_failover_for(each, target, port)]
+        for target in (imported for imported in exported if imported.export.failover and imported.vip):
+            for port in (port for port in target.export.ports if reach.allows(caller, target, port)):
+                found = [imported for imported in allowed if _is_failover_for(imported, target, port)]
                 self.fallbacks[caller.service_id, target.service_id, port] = found
                 if port != mesh_port(target):  # the mesh has those calls already
                     self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
@@ -108,9 +110,11 @@ class RegionCalls:
         source = self._reach.values.frontend(target)
         return [
             remote
-            for peer, each in self._remotes[1]
-            if _is_failover_for(remote := Remote(peer, each, port), target, port)
-            and any(matches(one, source) for offered in each.ports if offered.number == port for one in offered.callers)
+            for peer, imported in self._remotes[1]
+            if _is_failover_for(remote := Remote(peer, imported, port), target, port)
+            and any(
+                matches(one, source) for offered in imported.ports if offered.number == port for one in offered.callers
+            )
         ]
 
     def _add_export(self, target: Frontend, peers: Sequence[PeerRegion]) -> None:

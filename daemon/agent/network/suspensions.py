@@ -53,7 +53,7 @@ class Suspensions:
         if self.due_s <= now_s:
             self.due_s = math.inf
             changed += filter(None, map(endpoints.get, self._suspensions))
-        put = [shown for each in changed if (shown := self._show(each, now_s)) is not None]
+        put = [shown for endpoint in changed if (shown := self._show(endpoint, now_s)) is not None]
         self._shown = self._shown.updated(put, removed + changed)
         return self._shown
 

@@ -49,7 +49,7 @@ class LeaderSearch:
         best = candidates[:VOTERS_MAX]
         others = candidates[VOTERS_MAX:]
         random.shuffle(best)
-        best.sort(key=lambda each: each == former)
+        best.sort(key=lambda leader: leader == former)
         for candidate in best + random.sample(others, min(len(others), 1)):
             if named := await self._ask_together([candidate], wait_s):
                 return named
@@ -62,7 +62,7 @@ class LeaderSearch:
 
     async def _ask_together(self, candidates: list[Leader], wait_s: float) -> Leader | None:
         if self._named is None:
-            asked = [each for each in candidates if each not in self._in_flight]
+            asked = [candidate for candidate in candidates if candidate not in self._in_flight]
             self._in_flight.update(asked)
             for candidate in asked:
                 self._nursery.start_soon(self._call, candidate, self._generation)

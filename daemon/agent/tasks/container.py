@@ -199,7 +199,7 @@ class ContainerHost:
             names or resolv_conf(around),
             hostname,
             owner.address if owner.spec.networks else SELF,
-            [(each.name, gateway if each.address == HOST_GATEWAY else each.address) for each in extra_hosts],
+            [(host.name, gateway if host.address == HOST_GATEWAY else host.address) for host in extra_hosts],
             around.domainname,
         )
         mounts = await self._mounts(task, shipped, opened)
@@ -252,9 +252,9 @@ class ContainerHost:
         needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
         if not needs:
             return ()
-        devices = {name for name, each in opened.items() if each.is_device}
+        devices = {name for name, opened_volume in opened.items() if opened_volume.is_device}
         needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
-        paths = {name: each.path for name, each in opened.items()}
+        paths = {name: opened_volume.path for name, opened_volume in opened.items()}
         targets = anonymous_targets(task.spec.container.mounts, config.volumes)
         allowed = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if shipped else {}
@@ -279,14 +279,16 @@ class ContainerHost:
                     task.image_digest, partial(fill_from_image, fresh, task.image_digest)
                 )
         except VolumeFull as error:
-            for name, each in opened.items():
-                if each.path == error.path:
-                    raise TaskFailure(f"volume {name}: its files do not fit; {what_is_full(each.volume)}") from error
+            for name, opened_volume in opened.items():
+                if opened_volume.path == error.path:
+                    raise TaskFailure(
+                        f"volume {name}: its files do not fit; {what_is_full(opened_volume.volume)}"
+                    ) from error
             raise
-        for each in opened.values():
-            await trio.to_thread.run_sync(each.set_owner)
+        for opened_volume in opened.values():
+            await trio.to_thread.run_sync(opened_volume.set_owner)
         if volumes := {need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath}:
-            mounted = [each for each in prepared if each.target in volumes]
+            mounted = [prepared_mount for prepared_mount in prepared if prepared_mount.target in volumes]
             self._filled[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
 

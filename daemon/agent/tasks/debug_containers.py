@@ -92,7 +92,7 @@ class DebugContainers:
         self._open.discard(container_id)
 
     async def _make(self, container_id: str, start: ExecStart, progress: Callable[[str], None]) -> None:
-        task = next((each for each in self._view.tasks if each.meta.id == start.task_id), None)
+        task = next((task for task in self._view.tasks if task.meta.id == start.task_id), None)
         if task is None:
             raise Refused("the task is no longer on its host", Kind.NOT_FOUND)
         try:

@@ -31,8 +31,8 @@ class CheckContext:
 
 def observe(task: Task, view: HostView, network: Network, has_new_volume: bool, all_ports_silent: bool) -> CheckContext:
     frontends = view.frontends_of(task.meta.tenant, task.app) if task.spec.depends_on else []
-    names = dependencies_of(task.service, {each.service: set(each.depends_on) for each in frontends})
-    ids = {each.service: each.service_id for each in frontends if each.service in names}
+    names = dependencies_of(task.service, {frontend.service: set(frontend.depends_on) for frontend in frontends})
+    ids = {frontend.service: frontend.service_id for frontend in frontends if frontend.service in names}
     down = frozenset(name for name in ids if not network.serves(ids[name]))
     return CheckContext(
         down=down,

@@ -41,7 +41,7 @@ class LayerRemover:
                 kept = await self._runtime.layers.kept() if self._view.complete else set()
                 for layer in sorted(kept - self._needed()):
                     await self._runtime.layers.release(layer)
-                for key, item in [each for each in self._view.items_of("log") if each[1].layer_left_behind]:
+                for key, item in [item for item in self._view.items_of("log") if item[1].layer_left_behind]:
                     if item.kept_layer in kept:
                         with suppress(NotFound):
                             if (folder := await self._runtime.layers.folder(item.kept_layer)) is not None:

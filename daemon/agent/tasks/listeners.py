@@ -104,8 +104,8 @@ class Listeners:
         with contextlib.suppress(NetworkError, OSError):
             if self._sockets and self._task.spec.networks and (ports := self._sockets.ip_versions()):
                 versions = ports.values()
-                listens = self._ports.listens or any(each.endswith("/tcp") for each in ports)
-                ipv4_only = all(each == {4} for each in versions)
+                listens = self._ports.listens or any(port.endswith("/tcp") for port in ports)
+                ipv4_only = all(ip_versions == {4} for ip_versions in versions)
                 self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only, listens=listens)
                 self._listens = True
             if self._sockets and self._waited and self._ports.silent:

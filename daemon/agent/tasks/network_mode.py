@@ -28,7 +28,7 @@ def resolv_conf(spec: objects.ContainerSpec, path: Path = RESOLV_CONF) -> str:
     if not spec.host_network:
         return ""
     said = {
-        "nameserver": [f"nameserver {each}" for each in spec.dns_servers],
+        "nameserver": [f"nameserver {server}" for server in spec.dns_servers],
         "search": [f"search {' '.join(spec.dns_search)}"] if spec.dns_search else [],
         "options": [f"options {' '.join(spec.dns_options)}"] if spec.dns_options else [],
     }

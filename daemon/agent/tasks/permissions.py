@@ -86,9 +86,9 @@ class HostGuard:
     def _paths(self, task: objects.Task, kind: objects.Permission.Kind.ValueType) -> list[tuple[Path, bool]]:
         asker = Requester.of(task)
         return [
-            (Path(each.value), each.read_only)
-            for each in self._permissions()
-            if each.kind == kind and applies(each, asker, task.node_id)
+            (Path(permission.value), permission.read_only)
+            for permission in self._permissions()
+            if permission.kind == kind and applies(permission, asker, task.node_id)
         ]
 
     def _permissions(self) -> tuple[objects.Permission, ...]:

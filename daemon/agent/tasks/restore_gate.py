@@ -63,7 +63,7 @@ class RestoreGate:
         return None
 
     def _is_for(self, stage: Stage, task_id: str) -> bool:
-        task = next((each for each in self._view.tasks if each.meta.id == task_id), Task())
+        task = next((task for task in self._view.tasks if task.meta.id == task_id), Task())
         return task.desired == DESIRED_STATE_RUNNING and task.service_id in stage.service_ids
 
     def end_checks(self, task_id: str) -> None:
@@ -72,8 +72,8 @@ class RestoreGate:
             self._checks[task_id].cancel()
 
     def is_closed(self, task: Task) -> bool:
-        restored = (each for each in self._view.volumes if each.backup_status.loading or is_staging(each))
-        return any(uses(task, each) for each in restored)
+        restored = (volume for volume in self._view.volumes if volume.backup_status.loading or is_staging(volume))
+        return any(uses(task, volume) for volume in restored)
 
     async def watch(self, task: Task, watch: Callable[[Report], Awaitable[None]], report: Report) -> None:
         """Runs `watch` and forwards its reports, withholding readiness during a restore."""
@@ -111,4 +111,4 @@ class RestoreGate:
             del self._checks[task_id]
 
     def _is_wanted(self, task_id: str) -> bool:
-        return any(each.meta.id == task_id and each.desired == DESIRED_STATE_RUNNING for each in self._view.tasks)
+        return any(task.meta.id == task_id and task.desired == DESIRED_STATE_RUNNING for task in self._view.tasks)

@@ -39,7 +39,7 @@ def network_owner(task: objects.Task, view: HostView) -> objects.Task:
     """Returns the task that owns this task's network, which may be the task itself."""
     if not task.spec.container.network_of:
         return task
-    return next((each for each in view.tasks if each.meta.id == task.shares_with), task)
+    return next((other for other in view.tasks if other.meta.id == task.shares_with), task)
 
 
 @asynccontextmanager

@@ -73,12 +73,12 @@ def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
 
 def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:
     """Adds the devices and the fencing number. `opened` is keyed by the task's names for its volumes."""
-    if not any(each.volume.HasField("claim") for each in opened.values()):
+    if not any(opened_volume.volume.HasField("claim") for opened_volume in opened.values()):
         return request
     spec = objects.ContainerSpec()
     devices = []
     spec.CopyFrom(request.spec)
-    spec.environment[FENCE_VARIABLE] = str(sum(each.volume.claim.number for each in opened.values()))
+    spec.environment[FENCE_VARIABLE] = str(sum(opened_volume.volume.claim.number for opened_volume in opened.values()))
     for mount in spec.mounts:
         found = opened.get(mount.source) if mount.kind == objects.Mount.KIND_VOLUME else None
         if found is not None and found.is_device:
@@ -99,14 +99,14 @@ def fill_from_image(mounts: Sequence[PreparedMount], image_digest: str, image_ro
 
 def filled_targets(volumes: Sequence[PreparedMount]) -> list[str]:
     """Returns the mount points of the volumes that began with files of an image. Blocks."""
-    return [each.target for each in volumes if each.source and initial_files.read(each.source).has_files]
+    return [volume.target for volume in volumes if volume.source and initial_files.read(volume.source).has_files]
 
 
 def has_empty_data(spec: ServiceSpec, mounts: Iterable[PreparedMount]) -> bool:
     """Returns whether the task is the first to write to one of its volumes, or to a folder of the host. Blocks."""
-    volumes = (each for each in spec.container.mounts if each.kind == each.KIND_VOLUME)
-    paths = (each for each in spec.container.mounts if each.source.rstrip("/") in data_mounts(spec))
-    targets = {normal_target(each.target) for each in (*volumes, *paths)}
+    volumes = (mount for mount in spec.container.mounts if mount.kind == mount.KIND_VOLUME)
+    paths = (mount for mount in spec.container.mounts if mount.source.rstrip("/") in data_mounts(spec))
+    targets = {normal_target(mounted.target) for mounted in (*volumes, *paths)}
     for mount in mounts:
         if mount.source is not None and not mount.read_only and (mount.wants_image_content or mount.target in targets):
             with contextlib.suppress(OSError):

@@ -106,7 +106,7 @@ class UsageCollector:
         found: dict[int, Disk] = {}
         calls = {pool: partial(self._system.disks, pool) for pool in ("", *self._pools)}
         mounts = (mount for task in self._view.tasks for mount in task.spec.container.mounts)
-        sources = {each.source for each in mounts if each.kind == objects.Mount.KIND_BIND and not each.read_only}
+        sources = {mount.source for mount in mounts if mount.kind == objects.Mount.KIND_BIND and not mount.read_only}
         calls |= {path: partial(self._system.bind_mount_disks, path) for path in sorted(sources)[:BIND_MOUNTS_MAX]}
         for key, call in calls.items():
             for disk in await self._disk_calls.ask(key, call) or ():
@@ -117,7 +117,7 @@ class UsageCollector:
         now = await self._poll()
         before = self.latest
         seconds = now.monotonic_s - before.monotonic_s if before is not None else 0.0
-        earlier = {each.task_id: each.counters for each in before.tasks} if before is not None else {}
+        earlier = {task.task_id: task.counters for task in before.tasks} if before is not None else {}
         tasks = []
         for task in now.tasks:
             age_s = (now.unix_ms - task.started_unix_ms) / 1000

@@ -116,13 +116,15 @@ class HostVolumes:
 
     def _follow_claims(self) -> None:
         """Passes the leased claims to the renewer, even expired ones: their tasks may run until a copy takes over."""
-        own = (each for each in self._wanted.values() if each.node_id == self.host.node_id and each.claim.lease_ms)
-        leased = [each for each in own if each.claim.state != Claim.STATE_RELEASED]
-        self._leased = {each.meta.id: each.claim for each in leased}
+        own = (
+            volume for volume in self._wanted.values() if volume.node_id == self.host.node_id and volume.claim.lease_ms
+        )
+        leased = [volume for volume in own if volume.claim.state != Claim.STATE_RELEASED]
+        self._leased = {volume.meta.id: volume.claim for volume in leased}
         self.renewer.follow(self._leased)
         for volume in leased:
             hold = self.host.holds.get(volume.meta.id, Hold())
-            covered = all(hold.covers(each.node_id) for each in retained_copies(volume))
+            covered = all(hold.covers(copy.node_id) for copy in retained_copies(volume))
             if not covered or not hold.leased(volume.claim.number, clock.boot_s()):
                 self.renewer.renew_now()
 
@@ -173,13 +175,13 @@ class HostVolumes:
         known: dict[str, tuple[bool, Terms | None]] = {}
         while True:
             await self.renewer.answered()
-            roles = [each for each in self.host.roles.values() if isinstance(each, Primary) and each.id in self._leased]
+            roles = [role for role in self.host.roles.values() if isinstance(role, Primary) and role.id in self._leased]
             before = known
-            known = {each.id: (each.leased, each.hold.terms) for each in roles}
-            for each in roles:
-                each.limit_operations()
-                if each.waits_for_lease or before.get(each.id) != known[each.id]:
-                    each.changed.set()
+            known = {role.id: (role.leased, role.hold.terms) for role in roles}
+            for role in roles:
+                role.limit_operations()
+                if role.waits_for_lease or before.get(role.id) != known[role.id]:
+                    role.changed.set()
             try:
                 if roles:
                     await self.host.holds.arm()

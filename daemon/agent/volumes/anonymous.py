@@ -92,7 +92,9 @@ class AnonymousVolumes:
         has_any = False
         if is_job(task.spec) or (view.cluster or Cluster()).feature_level < LAYER_LEVEL:
             return False
-        self._changed_files = {each: to for each, to in self._changed_files.items() if view.volume(each) is None}
+        self._changed_files = {
+            volume_id: to for volume_id, to in self._changed_files.items() if view.volume(volume_id) is None
+        }
         for target, mount in writable_files(task.spec.container.mounts).items():
             volume_id = anonymous_id(task.meta.id, target)
             if await trio.to_thread.run_sync(
@@ -115,13 +117,13 @@ class AnonymousVolumes:
 
     async def close(self, task: Task) -> None:
         """Reports the folders of a task that has ended, while the leader still has its record."""
-        own = [each for each in await self._unknown_folders() if each.task_id == task.meta.id]
+        own = [volume for volume in await self._unknown_folders() if volume.task_id == task.meta.id]
         for folder in own:
             target = await self._target(task, folder.id)
             if (is_job(task.spec) or not target) and await self._drop_unwritten(folder):
                 continue
             self._report(FoundVolume(id=folder.id, app=task.app, task_id=task.meta.id, target=target))
-        if own or any(uses(task, each) for each in self._host.view.volumes):
+        if own or any(uses(task, volume) for volume in self._host.view.volumes):
             self._host.disks.folders_changed.set()
 
     async def unknown(self) -> tuple[list[FoundVolume], bool]:
@@ -144,7 +146,7 @@ class AnonymousVolumes:
     async def blank(self) -> dict[str, str]:
         """Returns the unused volumes to which nothing was written, each with its last task."""
         host = self._host
-        due = {(each.meta.id, each.anonymous.task_id) for each in host.view.volumes if _may_be_blank(each)}
+        due = {(volume.meta.id, volume.anonymous.task_id) for volume in host.view.volumes if _may_be_blank(volume)}
         self._written &= due
         found = {}
         inherited = {task.inherits for task in host.view.tasks}
@@ -159,9 +161,9 @@ class AnonymousVolumes:
         return found
 
     async def _unknown_folders(self) -> list[LocalVolume]:
-        folders = [each for each in await self._volumes.list(named=False) if each.task_id]
+        folders = [volume for volume in await self._volumes.list(named=False) if volume.task_id]
         known = self._host.view.used_volume_ids if folders else ()
-        return [each for each in folders if each.id not in known and each.id not in self._unfilled]
+        return [folder for folder in folders if folder.id not in known and folder.id not in self._unfilled]
 
     async def _target(self, task: Task, volume_id: str) -> str:
         """Returns the mount point, or "" for a copy of project files that ends with its task."""
@@ -171,7 +173,7 @@ class AnonymousVolumes:
         with contextlib.suppress(RuntimeFailure):
             declared = await self._image_volumes(task.image_digest)
         targets = anonymous_targets(task.spec.container.mounts, declared)
-        return next((each for each in targets if volume_id.endswith(target_key(each))), "")
+        return next((target for target in targets if volume_id.endswith(target_key(target))), "")
 
     async def _drop_unwritten(self, folder: LocalVolume) -> bool:
         data = self._volumes.path(folder.id)

@@ -145,7 +145,7 @@ class DataGuard:
 
     def _folders(self) -> dict[str, Volume]:
         volumes = filter(is_named, self._host.view.volumes)
-        return {each.meta.id: each for each in volumes if not (each.HasField("claim") or each.removing)}
+        return {volume.meta.id: volume for volume in volumes if not (volume.HasField("claim") or volume.removing)}
 
     async def _report_folders(self) -> None:
         before = self._folders()
@@ -176,10 +176,10 @@ class DataGuard:
         if (state := (known, self._host.disks.set_aside_count)) == self._all_used_at:
             return
         found = await self._host.disks.find_unused(known)
-        ids = [each.find.volume_id for each in found if not each.set_aside_of]
+        ids = [folder.find.volume_id for folder in found if not folder.set_aside_of]
         unchanged = await self._plain.unchanged(ids) if ids else ()
         self._all_used_at = None if found else state
-        self._host.disks.report_unused([each for each in found if each.find.volume_id not in unchanged])
+        self._host.disks.report_unused([folder for folder in found if folder.find.volume_id not in unchanged])
 
 
 def _check_found(volume: Volume) -> None:

@@ -72,8 +72,8 @@ class Disks:
     def __init__(self, config: Config, holds: Holds, reports: Reports) -> None:
         self._config = storage = config.storage
         self.places = {DEFAULT_POOL: pools.PoolPlace(DEFAULT_POOL, storage.volumes_folder)}
-        self.places |= {each.name: pools.PoolPlace(**vars(each)) for each in storage.pools}
-        self._plugins = Plugins([Endpoint(**vars(each)) for each in storage.csi])
+        self.places |= {pool.name: pools.PoolPlace(**vars(pool)) for pool in storage.pools}
+        self._plugins = Plugins([Endpoint(**vars(plugin)) for plugin in storage.csi])
         self._mounts = holds.folder
         self._reports = reports
         self._pools: dict[str, Pool] = {}
@@ -88,7 +88,7 @@ class Disks:
         """Returns the folders of the pools, that of the default pool first."""
         return [
             self._config.volumes_folder,
-            *(each.path for each in self.places.values() if each.name != DEFAULT_POOL),
+            *(place.path for place in self.places.values() if place.name != DEFAULT_POOL),
         ]
 
     def driver(self, volume: Volume, pool: str) -> Driver:
@@ -124,15 +124,15 @@ class Disks:
             if (find := await self.read(name, lambda pool: find_in(pool / volume_id))) is not None:
                 find.pool = name
                 found.append(find)
-        return max(found, key=lambda each: (each.kind, each.claim))
+        return max(found, key=lambda find: (find.kind, find.claim))
 
     async def find_unused(self, known: Collection[str]) -> list[UnusedData]:
         """Returns the unused data in all pools."""
         found: list[UnusedData] = []
         for name in self.places:
-            for each in await self.read(name, lambda pool: unused_in(pool, known)) or ():
-                each.find.pool = name
-                found.append(each)
+            for folder in await self.read(name, lambda pool: unused_in(pool, known)) or ():
+                folder.find.pool = name
+                found.append(folder)
         return found
 
     def note_set_aside(self) -> None:

@@ -43,9 +43,9 @@ def lacks_room(status: os.statvfs_result, share_min: float, more_bytes: int = 0)
 
 def is_futile(entries: Sequence[Entry], status: os.statvfs_result, more_bytes: int) -> bool:
     """Returns whether that much would not fit even without these entries. Pure."""
-    if not all(each.record.HasField("size_bytes") for each in entries):
+    if not all(entry.record.HasField("size_bytes") for entry in entries):
         return False
-    sizes = (max(each.record.size_bytes, each.is_whole * each.volume.size_bytes) for each in entries)
+    sizes = (max(entry.record.size_bytes, entry.is_whole * entry.volume.size_bytes) for entry in entries)
     return more_bytes > status.f_bfree * status.f_frsize + sum(sizes)
 
 
@@ -56,7 +56,7 @@ def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percen
         return next(iter(eviction_order(entries)), None)
     used, whole = used_and_total_bytes(status)
     removed = eviction_order(entries)
-    helps = 0 <= used - whole * high_percent / 100 < sum(each.record.size_bytes for each in removed)
+    helps = 0 <= used - whole * high_percent / 100 < sum(entry.record.size_bytes for entry in removed)
     return removed[0] if helps else None
 
 
@@ -71,7 +71,7 @@ class Evictor:
 
     def in_pool(self, pool: str) -> list[Entry]:
         trashed = filter(is_evictable, self._view.volumes)
-        return [whole_entry(each) for each in trashed if (each.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
+        return [whole_entry(entry) for entry in trashed if (entry.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
 
     def evictable_for(self, volume: Volume) -> list[Entry]:
         """Returns the entries that could make room for the volume."""
@@ -79,7 +79,7 @@ class Evictor:
         return eviction_order(entries)
 
     def evictable_bytes(self, volume: Volume) -> int:
-        return sum(each.record.size_bytes for each in self.evictable_for(volume))
+        return sum(entry.record.size_bytes for entry in self.evictable_for(volume))
 
     async def pool_status(self, pool: str) -> os.statvfs_result | None:
         place = self._disks.places.get(pool or DEFAULT_POOL)
@@ -108,8 +108,8 @@ class Evictor:
         measure: Callable[[], Awaitable[os.statvfs_result | None]],
         more_bytes: int,
     ) -> bool:
-        restored = {each.refill.entry_id for each in self._view.volumes} if entries() else set()
-        for entry in eviction_order(each for each in entries() if each.id not in restored):
+        restored = {volume.refill.entry_id for volume in self._view.volumes} if entries() else set()
+        for entry in eviction_order(entry for entry in entries() if entry.id not in restored):
             status = await measure()
             if status is None or not lacks_room(status, FREE_SHARE_MIN, more_bytes):
                 break
@@ -118,7 +118,7 @@ class Evictor:
             if trio.current_time() < self._stuck_until_s:
                 break
             with trio.move_on_after(ENTRY_S_MAX) as waiting:
-                while present := next((each for each in entries() if each.id == entry.id), None):
+                while present := next((other for other in entries() if other.id == entry.id), None):
                     self.ask(present)
                     await trio.sleep(POLL_S)
             if waiting.cancelled_caught:

@@ -133,7 +133,7 @@ class VolumeImports:
         """Waits until the cluster lists a new entry, so that the printed undo works at once."""
 
         def is_stored() -> bool:
-            return any(each.id == trash_id for volume in self._view.volumes for each in entries_of(volume))
+            return any(entry.id == trash_id for volume in self._view.volumes for entry in entries_of(volume))
 
         with trio.move_on_after(STORED_S_MAX):
             while trash_id and self._view.has_trash and not is_stored():  # noqa: ASYNC110 for a moment
@@ -141,7 +141,7 @@ class VolumeImports:
 
     def _evictable_ids(self, target: messages.VolumeTarget) -> set[str]:
         entries = self._host.evictor.evictable_for(self._view.volume(target.volume_id) or Volume())
-        return {each.id for each in entries if not each.is_going}
+        return {entry.id for entry in entries if not entry.is_going}
 
     def _evicted(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
         if count := len(kept_ids - self._evictable_ids(target)):

@@ -144,7 +144,7 @@ class Renewer:
             sent_s = clock.boot_s()
             request, successors = self._plan.request(), self._plan.to_ask(sent_s)
         if successors and not self._asks_successors:
-            names = ", ".join(sorted({each.name for each in successors}))
+            names = ", ".join(sorted({successor.name for successor in successors}))
             self._call_on_main_thread(
                 partial(logger.warning, "the leader does not renew leases; asking %s for promises", names)
             )

@@ -57,7 +57,7 @@ class LeasePlan:
     @property
     def period_s(self) -> float | None:
         """Returns the seconds between two renewal rounds, or None without leases."""
-        return min((each.period_s for each in self._renewals.values()), default=None)
+        return min((renewal.period_s for renewal in self._renewals.values()), default=None)
 
     def follow(self, claims: Mapping[str, Claim]) -> None:
         """Sets the claims to renew: all of this host's leased claims, by volume id."""
@@ -67,7 +67,7 @@ class LeasePlan:
             renewal.claim, renewal.lease_s = claims[volume_id].number, claims[volume_id].lease_ms / 1000
 
     def request(self) -> RenewClaimsRequest:
-        claims = {volume_id: each.claim for volume_id, each in self._renewals.items()}
+        claims = {volume_id: renewal.claim for volume_id, renewal in self._renewals.items()}
         return RenewClaimsRequest(claims=claims, stop_id=self.stop_id)
 
     def granted(self, request: RenewClaimsRequest, reply: RenewClaimsReply, sent_s: float, now_s: float) -> None:
@@ -124,13 +124,16 @@ class LeasePlan:
 
 
 def _terms(claim: int, terms: LeaseTerms) -> Terms:
-    successors = [Successor(each.node_id, each.name, each.address, each.api_port) for each in terms.successors]
+    successors = [
+        Successor(successor.node_id, successor.name, successor.address, successor.api_port)
+        for successor in terms.successors
+    ]
     return Terms(claim, terms.lease_ms / 1000, None if terms.any_host else successors)
 
 
 def _extend(hold: Hold, renewal: _Renewal, now_s: float) -> None:
     if hold.until_s and hold.terms is not None and hold.terms.successors is not None:
-        times_s = [renewal.promised_s.get(each.node_id, -math.inf) for each in hold.terms.successors]
+        times_s = [renewal.promised_s.get(successor.node_id, -math.inf) for successor in hold.terms.successors]
         hold.until_s = max(hold.until_s, min(times_s, default=now_s) + hold.terms.lease_s)
 
 
@@ -142,7 +145,11 @@ def _why_ended(hold: Hold, renewal: _Renewal) -> str:
         return "the leader has ended the claim, so that another host can take over"
     if ended_s - renewal.asked_s > renewal.lease_s / 2:
         return f"fairwayd was stopped or had no CPU time. To tolerate more than {lease}, raise the volume's `lease`"
-    late = [each.name for each in successors or () if renewal.promised_s.get(each.node_id, 0) < renewal.asked_s]
+    late = [
+        successor.name
+        for successor in successors or ()
+        if renewal.promised_s.get(successor.node_id, 0) < renewal.asked_s
+    ]
     copies = f", nor did {', '.join(late)}, which could take over" if late else ""
     advice = "Check the voters and the network" + (", or raise the volume's `lease`" if successors is not None else "")
     return f"no leader answered for {lease}{copies}. {advice}"

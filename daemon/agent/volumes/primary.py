@@ -181,7 +181,7 @@ class Primary(Role):
         return 0 if record.primary and not record.released else wait_s
 
     def _covered_copies(self) -> list[VolumeCopy]:
-        return [each for each in retained_copies(self.volume) if self.hold.covers(each.node_id)]
+        return [copy for copy in retained_copies(self.volume) if self.hold.covers(copy.node_id)]
 
     async def _serve(self) -> float:
         volume = self.volume
@@ -254,7 +254,7 @@ class Primary(Role):
         if has_snapshots and volume.claim.state == Claim.STATE_GRANTED and not volume.conversion.copied:
             here = await self.driver.points()
             await self._mount()  # raises where the fence has hidden them
-            for missing in {each.id for each in volume.snapshots if each.handle} - {*here}:
+            for missing in {snapshot.id for snapshot in volume.snapshots if snapshot.handle} - {*here}:
                 report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
             self.note_snapshots(here)
         if volume.claim.state == Claim.STATE_GRANTED:
@@ -299,12 +299,12 @@ class Primary(Role):
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
             asked[self._growth] = self._grow
-        for each in volume.snapshots if volume.created else ():
-            may_be_read = self.host.pins[self.id] and each.trash.end != Trashed.END_EVICTED
-            if each.discard and not self._sending.busy and not may_be_read:
-                asked[DELETE + each.id] = partial(driver.delete_snapshot, each)
-            elif not each.discard and not each.handle and not (each.HasField("trash") and self._in_use):
-                asked[each.id] = partial(driver.snapshot, each.id)
+        for snapshot in volume.snapshots if volume.created else ():
+            may_be_read = self.host.pins[self.id] and snapshot.trash.end != Trashed.END_EVICTED
+            if snapshot.discard and not self._sending.busy and not may_be_read:
+                asked[DELETE + snapshot.id] = partial(driver.delete_snapshot, snapshot)
+            elif not snapshot.discard and not snapshot.handle and not (snapshot.HasField("trash") and self._in_use):
+                asked[snapshot.id] = partial(driver.snapshot, snapshot.id)
         if volume.HasField("restore") and not self._in_use:
             asked[volume.restore.id] = partial(roll_back, self)
         if volume.claim.state == Claim.STATE_ACTIVE:
@@ -378,10 +378,10 @@ class Primary(Role):
     def _report_copies(self) -> None:
         del self.report.copies[:]
         self.report.copies.extend(self._sending.copies(self.clean))
-        for each in self.report.copies:
-            each.problem = each.problem or self._mark_problem
-            if each.problem and each.node_id == self.volume.move.node_id:
-                self.report.failed[self.volume.move.id] = each.problem
+        for copy in self.report.copies:
+            copy.problem = copy.problem or self._mark_problem
+            if copy.problem and copy.node_id == self.volume.move.node_id:
+                self.report.failed[self.volume.move.id] = copy.problem
 
     async def _measure(self) -> float:
         """Notes whether the volume is full, for as long as it is mounted."""
@@ -418,11 +418,11 @@ class Primary(Role):
                     sending.try_again()
             sending.follow(self._covered_copies())
             self._report_copies()
-            self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
+            self._delivered = any(copy.current and copy.node_id == volume.move.node_id for copy in self.report.copies)
             if not self._delivered:
                 return math.inf
             self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
-        others_follow = any(not each.current and not each.problem for each in sending.copies(self.clean))
+        others_follow = any(not copy.current and not copy.problem for copy in sending.copies(self.clean))
         if self._has_final_point and others_follow and trio.current_time() < self._release_s:
             return POLL_INTERVAL_S
         sending.follow(())

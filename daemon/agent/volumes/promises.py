@@ -19,9 +19,9 @@ class Promises:
     def give(self, holder: str, volume_ids: Collection[str], copies: Iterable[Volume], now_s: float) -> list[str]:
         """Promises the requested volumes that have a copy here and still belong to `holder`, and returns their ids."""
         given = [
-            each.meta.id
-            for each in copies
-            if each.meta.id in volume_ids and each.node_id == holder and not each.claim.revoked
+            copy.meta.id
+            for copy in copies
+            if copy.meta.id in volume_ids and copy.node_id == holder and not copy.claim.revoked
         ]
         self._given_s.update(dict.fromkeys(given, now_s))
         return given

@@ -45,7 +45,7 @@ class RehearsalData:
             count = await trio.to_thread.run_sync(self._set_aside, volume_ids)
             volume_ids = []
         if cluster.rehearsal:
-            wanted = [cluster.histories[-1], *sorted({*volume_ids, *(each.meta.id for each in self._view.volumes)})]
+            wanted = [cluster.histories[-1], *sorted({*volume_ids, *(volume.meta.id for volume in self._view.volumes)})]
         if wanted != self._recorded:
             await trio.to_thread.run_sync(self._write, wanted)
             self._recorded = wanted
@@ -66,10 +66,10 @@ class RehearsalData:
 
     def _set_aside(self, volume_ids: Sequence[str]) -> int:
         folders = [
-            pool / each
+            pool / volume_id
             for pool in self._pools
-            for each in volume_ids
-            if each.replace("-", "").isalnum() and (pool / each).exists()
+            for volume_id in volume_ids
+            if volume_id.replace("-", "").isalnum() and (pool / volume_id).exists()
         ]
         for folder in folders:
             aside = set_aside(folder, new_note(Trashed.CAUSE_DIVERGED, folder.name))

@@ -81,12 +81,12 @@ class ReplicationSender:
     async def read_sent(self) -> None:
         """Reads which points the volume's data have sent. Data without a record count as the newest."""
         volume = self._role.volume
-        newest_unix_ms = max([clock.unix_ms(), *(each.taken_unix_ms for each in volume.copies)])
+        newest_unix_ms = max([clock.unix_ms(), *(copy.taken_unix_ms for copy in volume.copies)])
         first = point_prefix(volume.claim.number, newest_unix_ms + 1)
         self._sent = await trio.to_thread.run_sync(SentPoints, self._role.driver.folder, first)
 
     def follow(self, copies: Collection[VolumeCopy]) -> None:
-        wanted = {each.id: each for each in copies}
+        wanted = {copy.id: copy for copy in copies}
         for copy_id in self._senders.keys() - wanted.keys():
             self._senders[copy_id].scope.cancel()
         for copy_id in sorted(wanted.keys() - self._senders.keys()):
@@ -104,22 +104,22 @@ class ReplicationSender:
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
-        for each in self._senders.values():
-            if each.failures:
-                each.failures = 0
-                each.refusals = 0
-                each.told.problem = ""
+        for sender in self._senders.values():
+            if sender.failures:
+                sender.failures = 0
+                sender.refusals = 0
+                sender.told.problem = ""
                 self._role.changed.set()
 
     @property
     def busy(self) -> bool:
-        return any(each.busy for each in self._senders.values())
+        return any(sender.busy for sender in self._senders.values())
 
     def copies(self, clean: bool) -> list[VolumeCopy]:
         """Returns the status of each copy. `clean` means that nothing was written since the newest point."""
-        for each in self._senders.values():
-            each.told.current = clean and each.has is not None and each.has == self.newest
-        return [each.told for each in self._senders.values()]
+        for sender in self._senders.values():
+            sender.told.current = clean and sender.has is not None and sender.has == self.newest
+        return [sender.told for sender in self._senders.values()]
 
     async def prune(self) -> None:
         """Deletes the points that no copy builds on."""
@@ -128,10 +128,10 @@ class ReplicationSender:
         if self._inherited is None:
             self._inherited = {*points}
         self._role.note_snapshots(points)
-        kept = {*self._role.report.unknown_snapshots, *(each.id for each in self._role.volume.snapshots)}
+        kept = {*self._role.report.unknown_snapshots, *(snapshot.id for snapshot in self._role.volume.snapshots)}
         kept |= self._role.pinned
-        for each in self._senders.values():
-            kept |= self._inherited if each.needs is None else each.needs
+        for sender in self._senders.values():
+            kept |= self._inherited if sender.needs is None else sender.needs
         await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))
 
     async def _run(self, sender: _Sender) -> None:

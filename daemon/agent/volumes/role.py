@@ -150,9 +150,9 @@ class Role:
 
     def note_snapshots(self, points: Collection[str]) -> None:
         """Reports snapshots that the cluster does not know, as after a restore, so that it adds them again."""
-        known = {self.volume.source.snapshot.id, *(each.id for each in self.volume.snapshots)}
+        known = {self.volume.source.snapshot.id, *(snapshot.id for snapshot in self.volume.snapshots)}
         self.report.unknown_snapshots[:] = sorted(
-            each for each in {*points} - known if not each.startswith(COPY_PREFIX)
+            point for point in {*points} - known if not point.startswith(COPY_PREFIX)
         )
 
     def send_report(self) -> None:
@@ -247,7 +247,7 @@ class Copy(Role):
                 await self._prepare()
                 if not header.parent:
                     await self.host.evictor.free_pool(self.pool, self.volume.storage.size_bytes)
-                await self.replica.receive(header, stream, [each.id for each in self.volume.snapshots])
+                await self.replica.receive(header, stream, [snapshot.id for snapshot in self.volume.snapshots])
 
     async def _prepare(self, sent: str = "") -> None:
         if self.volume.search.restored:

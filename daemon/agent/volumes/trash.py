@@ -80,7 +80,7 @@ class HostTrash:
     async def _report_folders(self) -> bool:
         view = self._host.view
         disks = self._host.disks
-        unchecked = [each for each in view.volumes if each.meta.id not in self._checked_ids]
+        unchecked = [volume for volume in view.volumes if volume.meta.id not in self._checked_ids]
         found, is_complete = await self._anonymous.unknown()
         for pool in disks.places:
             notes = await disks.read(pool, partial(_notes_in, view.used_volume_ids, unchecked))
@@ -89,8 +89,8 @@ class HostTrash:
                 note.pool = pool
                 found.append(note)
         if is_complete:
-            self._checked_ids = (self._checked_ids & view.used_volume_ids) | {each.meta.id for each in unchecked}
-        self._host.reports.trash(TrashReport(found={each.id: each for each in found[:FOUND_MAX]}))
+            self._checked_ids = (self._checked_ids & view.used_volume_ids) | {volume.meta.id for volume in unchecked}
+        self._host.reports.trash(TrashReport(found={volume.id: volume for volume in found[:FOUND_MAX]}))
         return bool(found) or not is_complete
 
     async def _report_sizes(self) -> bool:
@@ -98,7 +98,7 @@ class HostTrash:
         blank = await self._anonymous.blank()
         host.reports.trash(TrashReport(blank=blank))
         trashed = map(whole_entry, filter(in_trash, host.view.volumes))
-        due = {each.id: each.volume for each in trashed if not each.record.HasField("size_bytes")}
+        due = {entry.id: entry.volume for entry in trashed if not entry.record.HasField("size_bytes")}
         self._sizes = {key: size for key, size in self._sizes.items() if key in due}
         for key, volume in due.items():
             is_open = not volume.HasField("claim") or (volume.claim.state == Claim.STATE_ACTIVE and not volume.problem)
@@ -111,8 +111,8 @@ class HostTrash:
 
     async def _watch_space(self) -> bool:
         host = self._host
-        holders = [each for each in host.view.volumes if eviction_order(entries_of(each))]
-        for pool in sorted({each.pool or DEFAULT_POOL for each in holders if in_trash(each)}):
+        holders = [volume for volume in host.view.volumes if eviction_order(entries_of(volume))]
+        for pool in sorted({holder.pool or DEFAULT_POOL for holder in holders if in_trash(holder)}):
             await self._watch_pool(pool)
         for volume in holders:
             role = host.roles.get(volume.meta.id)

@@ -34,4 +34,4 @@ async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
                 and DriverCapability.GROW in capabilities(role.volume.storage)
             ):
                 nursery.start_soon(measure, role)
-    return sorted(found, key=lambda each: each.volume_id)
+    return sorted(found, key=lambda sample: sample.volume_id)

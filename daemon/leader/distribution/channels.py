@@ -83,7 +83,7 @@ class Channels:
     def offered(self, service_id: str, networks: Iterable[str]) -> frozenset[Channel]:
         """Returns the channels that a service is offered on. `networks` are those of its endpoints."""
         sides = self._sides.get(service_id, ())
-        channels = {EVERYTHING, service_channel(service_id), *sides, *(("network", each) for each in networks)}
+        channels = {EVERYTHING, service_channel(service_id), *sides, *(("network", network) for network in networks)}
         if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
             channels.add(PUBLIC)
         if (service := self._services.get(service_id)) is not None:
@@ -96,8 +96,8 @@ class Channels:
 
     def of_task(self, task: objects.Task, node: objects.Node) -> frozenset[Channel]:
         container = spec_of(task).container
-        channels = {service_channel(task.service_id), *(("network", each) for each in task.networks)}
-        channels.update(("vip", each) for each in container.dns_servers)  # its host queries them on its behalf
+        channels = {service_channel(task.service_id), *(("network", network) for network in task.networks)}
+        channels.update(("vip", server) for server in container.dns_servers)  # its host queries them on its behalf
         for side, policy_id in self._sides.get(task.service_id, ()):
             channels.add((_PEER if side == _SELECTED else _SELECTED, policy_id))
         if container.host_network and node.meta.labels.get(ENDPOINTS_LABEL) != NEEDED:
@@ -147,7 +147,7 @@ class Channels:
         for name in service.routes_to:
             _set_member(self._routed, (tenant, app, name), service_id, present=present)
         of_app = self._services_at.get((tenant, app), ()) if service.routes_to else ()
-        return {each for each in of_app if self._services[each].named.service in service.routes_to}
+        return {other_id for other_id in of_app if self._services[other_id].named.service in service.routes_to}
 
     def _set_policy(self, policy_id: str, after: _Sides | None) -> set[str]:
         before = self._policies.get(policy_id)
@@ -178,7 +178,9 @@ class Channels:
     def _update_public(self, policy_id: str) -> Collection[str]:
         """Updates whether a policy guards a published port. Returns its peers if that changed."""
         selected = self._members.get((_SELECTED, policy_id), ())
-        public = any(self._services[each].published for each in selected) and self._policies[policy_id].ingress
+        public = (
+            any(self._services[service_id].published for service_id in selected) and self._policies[policy_id].ingress
+        )
         if public == (policy_id in self._public):
             return ()
         self._public ^= {policy_id}
@@ -227,7 +229,7 @@ def _places(service: Frontend) -> tuple[_Place, _Place]:
 
 
 def _at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
-    return {each for place in places for each in index.get(place, ())}
+    return {service_id for place in places for service_id in index.get(place, ())}
 
 
 def _set_member(index: dict[K, set[V]], key: K, member: V, *, present: bool) -> None:

@@ -44,7 +44,7 @@ class Confirmations:
 
     def settled(self, topic: str) -> int:
         """Returns the revision up to which every host that is up has applied all changes of the topic."""
-        return min(min(self._open.get(each) or (self.revision,)) for each in (topic, ANY))
+        return min(min(self._open.get(topic_name) or (self.revision,)) for topic_name in (topic, ANY))
 
     def is_clean(self) -> bool:
         return not self._open
@@ -57,7 +57,11 @@ class Confirmations:
 
     def expect(self, topics: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
         """Starts waiting for these hosts to confirm the newest batch."""
-        hosts = {each for each in node_ids if each in self._waits and self._confirmed.get(each, 0) < self.revision}
+        hosts = {
+            node_id
+            for node_id in node_ids
+            if node_id in self._waits and self._confirmed.get(node_id, 0) < self.revision
+        }
         if not hosts:
             return
         wait = _Wait(self._before if settled is None else settled, self.revision, topics, hosts)

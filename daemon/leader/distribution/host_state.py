@@ -125,8 +125,8 @@ class HostStates:
             return [own for task in tasks for own in self._task_items(task.meta.id, task)]
         if change.table == "volumes":
             now = _volume_items(self._store.get(objects.Volume, change.id))
-            past = (cast(objects.Volume | None, each) for each in (change.before, change.after))
-            left = {key for each in past for key, _, _ in _volume_items(each)} - {key for key, _, _ in now}
+            past = (cast(objects.Volume | None, volume) for volume in (change.before, change.after))
+            left = {key for volume in past for key, _, _ in _volume_items(volume)} - {key for key, _, _ in now}
             return [*((key, None, "") for key in sorted(left)), *now]
         return []
 
@@ -180,7 +180,7 @@ class HostStates:
 
     def _common_of_task(self, change: Change) -> dict[str, HostItem | None]:
         items = {f"endpoint/{change.id}": self._endpoint(change.id)}
-        for task in (each for each in (change.before, change.after) if isinstance(each, objects.Task)):
+        for task in (task for task in (change.before, change.after) if isinstance(task, objects.Task)):
             node = self._store.get(objects.Node, task.node_id)
             is_away = node is None or node.state == objects.NODE_STATE_DOWN
             items |= self._of_members(
@@ -236,7 +236,12 @@ class HostStates:
         store = self._store
         leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
         for item in itertools.chain(
-            (_plain_item(store, kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)),
+            (
+                _plain_item(store, kind, stored)
+                for kind in KINDS
+                if kind.for_hosts
+                for stored in store.table(kind.message)
+            ),
             _node_items(store),
             map(_tenant_item, store.table(objects.Tenant)),
             (self._frontend(service.meta.id) for service in store.table(objects.Service)),
@@ -484,7 +489,9 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
 def _sought_item(volume: objects.Volume | None) -> HostItem | None:
     """Returns the item that makes every host search for a volume's data and keep whatever could be them. If the
     volume only has unused data, hosts keep them without searching."""
-    if volume is None or not (volume.HasField("search") or any(each.kind == UNUSED_DATA for each in volume.problems)):
+    if volume is None or not (
+        volume.HasField("search") or any(problem.kind == UNUSED_DATA for problem in volume.problems)
+    ):
         return None
     item = HostItem(key=f"sought/{volume.meta.id}")
     item.volume.meta.id = volume.meta.id
@@ -499,5 +506,5 @@ def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:
     """Returns the volume's items for its host and for each host that has a copy."""
     if volume is None:
         return []
-    keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{each.id}": each.node_id for each in volume.copies}}
+    keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{copy.id}": copy.node_id for copy in volume.copies}}
     return [(key, volume, node_id) for key, node_id in keys.items() if node_id]

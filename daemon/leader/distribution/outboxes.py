@@ -193,7 +193,9 @@ class Outboxes:
         self._partly_applied = True
         deliveries = self._plan.advance(batch)
         now_s = trio.current_time()
-        crowd = self._crowd.count((each.node_ids or () for each in deliveries if each.pace is not Pace.AT_ONCE), now_s)
+        crowd = self._crowd.count(
+            (delivery.node_ids or () for delivery in deliveries if delivery.pace is not Pace.AT_ONCE), now_s
+        )
         for delivery in deliveries:
             self._queue(delivery, crowd, now_s)
         self._wake_waiting()

@@ -107,7 +107,11 @@ class Distribution:
     def withdrawals(self, node_id: str) -> dict[str, int]:
         """Returns the settled revision of each service that has a task without a ready endpoint on the host."""
         tasks = self._tasks.get(node_id, {})
-        return {tasks[each]: self.confirmations.settled(tasks[each]) for each in tasks if each not in self._ready}
+        return {
+            tasks[task_id]: self.confirmations.settled(tasks[task_id])
+            for task_id in tasks
+            if task_id not in self._ready
+        }
 
     def advance(self, batch: ChangeBatch) -> list[Delivery]:
         """Applies a batch and returns the deliveries, which must be queued in order."""
@@ -172,7 +176,7 @@ class Distribution:
         kinds = set(map(kind_of, items))
         pressing = not kinds <= DEFERRED_KINDS
         clusters = self._store.table(objects.Cluster)
-        confirm = pressing or ("node" in kinds and any(len(each.encryption.receiving) > 1 for each in clusters))
+        confirm = pressing or ("node" in kinds and any(len(cluster.encryption.receiving) > 1 for cluster in clusters))
         self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if pressing else Pace.DEFERRED, confirm))
         if confirm:
             self.confirmations.expect([COMMON], self._tasks)
@@ -243,9 +247,15 @@ class Distribution:
         return reasons
 
     def _reasons_touched(self, service_ids: set[str], common: Iterable[str]) -> set[tuple[str, str]]:
-        reasons = {(each, reason) for each in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(each))}
-        for node_id in {each for one in service_ids for each in self._scopes.hosts_on(channels.service_channel(one))}:
-            reasons.update((node_id, each) for each, of in self._tasks.get(node_id, {}).items() if of in service_ids)
+        reasons = {
+            (node_id, reason) for node_id in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(node_id))
+        }
+        for node_id in {
+            node_id for one in service_ids for node_id in self._scopes.hosts_on(channels.service_channel(one))
+        }:
+            reasons.update(
+                (node_id, task_id) for task_id, of in self._tasks.get(node_id, {}).items() if of in service_ids
+            )
         return reasons
 
     def _resubscribe(self, reasons: Iterable[tuple[str, str]]) -> None:

@@ -44,8 +44,14 @@ class Scopes:
         added = channels - before
         removed = before - channels
         self.set_offer(service_id, channels)
-        gained = {each for each in _members(self._hosts, added) if not _intersects(before, self._subscribed[each])}
-        lost = {each for each in _members(self._hosts, removed) if not _intersects(channels, self._subscribed[each])}
+        gained = {
+            node_id for node_id in _members(self._hosts, added) if not _intersects(before, self._subscribed[node_id])
+        }
+        lost = {
+            node_id
+            for node_id in _members(self._hosts, removed)
+            if not _intersects(channels, self._subscribed[node_id])
+        }
         return gained, lost
 
     def subscribe(self, node_id: str, reason: str, channels: frozenset[Channel]) -> tuple[set[str], set[str]]:
@@ -56,14 +62,22 @@ class Scopes:
         if before == channels:
             return set(), set()
         counts = self._subscribed.setdefault(node_id, Counter())
-        added = [each for each in channels if each not in counts]
-        gained = {each for each in _members(self._services, added) if not _intersects(self._offered[each], counts)}
+        added = [channel for channel in channels if channel not in counts]
+        gained = {
+            service_id
+            for service_id in _members(self._services, added)
+            if not _intersects(self._offered[service_id], counts)
+        }
         counts.update(channels)
         counts.subtract(before)
-        removed = [each for each in before if not counts[each]]
-        for each in removed:
-            del counts[each]
-        lost = {each for each in _members(self._services, removed) if not _intersects(self._offered[each], counts)}
+        removed = [channel for channel in before if not counts[channel]]
+        for channel in removed:
+            del counts[channel]
+        lost = {
+            service_id
+            for service_id in _members(self._services, removed)
+            if not _intersects(self._offered[service_id], counts)
+        }
         _move(self._hosts, node_id, added, removed)
         if not counts:
             del self._subscribed[node_id]
@@ -77,11 +91,11 @@ def _interned(channels: frozenset[Channel]) -> frozenset[Channel]:
 
 
 def _intersects(offered: Iterable[Channel], subscribed: Mapping[Channel, int]) -> bool:
-    return any(each in subscribed for each in offered)
+    return any(channel in subscribed for channel in offered)
 
 
 def _members(index: Mapping[Channel, set[str]], channels: Iterable[Channel]) -> set[str]:
-    return set().union(*(index.get(each, ()) for each in channels))
+    return set().union(*(index.get(channel, ()) for channel in channels))
 
 
 def _move(index: dict[Channel, set[str]], member: str, added: Iterable[Channel], removed: Iterable[Channel]) -> None:

@@ -62,7 +62,9 @@ def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
 
 def is_settled(store: Store, now_unix_ms: int) -> bool:
     """Returns whether hosts send and receive with the target epoch only."""
-    ways = ((mode_of(each.encryption), target_epoch(each, now_unix_ms)) for each in store.table(objects.Cluster))
+    ways = (
+        (mode_of(cluster.encryption), target_epoch(cluster, now_unix_ms)) for cluster in store.table(objects.Cluster)
+    )
     return all(goal == way.sending and not way.others for way, goal in ways)
 
 

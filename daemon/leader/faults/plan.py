@@ -28,7 +28,7 @@ Reported = tuple[str, ReportedFault]  # with the id of the node that reports it;
 def find_subject(store: Store, subject_id: str) -> Any | None:
     """Returns the object of any kind that has this id, unless only admins may know of it."""
     found = (store.get(kind.message, subject_id) for kind in KINDS if kind.owner is not Owner.ADMINS)
-    return next((each for each in found if each is not None), None)
+    return next((subject for subject in found if subject is not None), None)
 
 
 def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, PlannerFault]:

@@ -60,7 +60,7 @@ def step(wanted: float, present: int) -> int:
     """Returns the step nearest to `wanted`, or `present` if that is set and near enough."""
     if present and present / HYSTERESIS < wanted < present * HYSTERESIS:
         return present
-    return min(STEPS, key=lambda each: max(each / wanted, wanted / each))
+    return min(STEPS, key=lambda step: max(step / wanted, wanted / step))
 
 
 def _load(load: TaskLoad | None, service: objects.Service) -> float | None:

@@ -76,15 +76,15 @@ def plan(
         stop_overdue_tasks(draft, nodes)
         remove_volumes(draft)
     waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
-    deleted = (store.get(Release, key) for key, each in draft.changed(Release).items() if each is None)
+    deleted = (store.get(Release, key) for key, release in draft.changed(Release).items() if release is None)
     files.update(*map(files_of_release, filter(None, deleted)))
     waiting.files = remove_unused_files(draft, files)
     unplaced = False
     if scope.last:
         unplaced = place_pending(draft, nodes)
         place_floating_addresses(draft, nodes)
-    wakes = [draft.wake_at_unix_ms, *(each.wake_at_unix_ms for each in planned.values())]
-    wake_at_unix_ms = min((each for each in wakes if each is not None), default=None)
+    wakes = [draft.wake_at_unix_ms, *(result.wake_at_unix_ms for result in planned.values())]
+    wake_at_unix_ms = min((wake_unix_ms for wake_unix_ms in wakes if wake_unix_ms is not None), default=None)
     return PassResult(wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
 
 
@@ -102,7 +102,7 @@ def _absent_of(task: objects.Task) -> tuple[str, ...]:
 
 def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, PendingWork]:
     planned = {}
-    for service_id in sorted(scope.services, key=lambda each: _planning_order(draft.store, each)):
+    for service_id in sorted(scope.services, key=lambda service: _planning_order(draft.store, service)):
         if draft.full:
             break
         pending_work = draft.isolate(

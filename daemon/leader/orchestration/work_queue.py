@@ -69,7 +69,7 @@ class WorkQueue:
         while self._timers and self.pending_work_of(self._timers[0][1]).wake_at_unix_ms != self._timers[0][0]:
             heapq.heappop(self._timers)
         wakes = (self._timers[0][0] if self._timers else None, self._last_wake_at_unix_ms)
-        return min((each for each in wakes if each is not None), default=None)
+        return min((wake_unix_ms for wake_unix_ms in wakes if wake_unix_ms is not None), default=None)
 
     def pending_work_of(self, service_id: str) -> PendingWork:
         return self._pending_work.get(service_id, _STEADY)
@@ -144,7 +144,7 @@ class WorkQueue:
         if pending_work.wake_at_unix_ms is not None and pending_work.wake_at_unix_ms != before.wake_at_unix_ms:
             heapq.heappush(self._timers, (pending_work.wake_at_unix_ms, service_id))
             if len(self._timers) > 2 * len(self._pending_work) + 100:
-                wakes = ((each.wake_at_unix_ms, key) for key, each in self._pending_work.items())
+                wakes = ((result.wake_at_unix_ms, key) for key, result in self._pending_work.items())
                 self._timers = sorted((at, key) for at, key in wakes if at is not None)
         if (app := self._apps.pop(service_id, None)) is not None:
             self._dependent_by_app[app].remove(service_id)
@@ -183,7 +183,7 @@ class WorkQueue:
 
     def _versions(self, kind: type[M]) -> Iterator[M]:
         """Yields the old and the new version of each changed object."""
-        return (each for pair in self._changes(kind) for each in pair if each is not None)
+        return (version for pair in self._changes(kind) for version in pair if version is not None)
 
     def _wake(self, service_ids: Iterable[str]) -> None:
         for service_id in service_ids:
@@ -217,13 +217,15 @@ class WorkQueue:
         due.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))
         due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
         for file in self._versions(TaskFile):
-            due.files.update(each.meta.id for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name))
+            due.files.update(
+                version.meta.id for version in versions_of(store, file.meta.tenant, file.kind, file.meta.name)
+            )
         has_files = len(store.table(TaskFile))
         for release in self._versions(Release):
             due.files.update(files_of_release(release) if has_files else ())
         for volume in self._versions(Volume):
             due.volumes.add(volume.meta.id)
-            self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))
+            self._wake(task.service_id for task in store.table(Task).grouped(_absent_from, volume.node_id))
 
     def _touch_by_nodes(self) -> bool:
         due = self._due
@@ -231,7 +233,7 @@ class WorkQueue:
         ordinals = dict.fromkeys((node.network.ordinal, node.meta.id) for node in self._versions(Node))
         for _, node_id in ordinals:
             due.nodes.add(node_id)
-            due.volumes.update(each.meta.id for each in store.table(Volume).grouped(_hosts_of, node_id))
+            due.volumes.update(volume.meta.id for volume in store.table(Volume).grouped(_hosts_of, node_id))
             for task in store.table(Task).by("node", node_id):
                 due.add_service(task.service_id, (task.slot,))
         for service in store.table(Service).where(_follows_hosts) if ordinals else ():

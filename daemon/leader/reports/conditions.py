@@ -29,23 +29,25 @@ def merged(
     Conditions of paths to hosts that are down (`down`: node ids) are dropped. A changed message does not make a
     condition new. The leader's own condition stays, at the end.
     """
-    since = {(each.kind, each.node_id): each.since_unix_ms for each in before}
+    since = {(condition.kind, condition.node_id): condition.since_unix_ms for condition in before}
     kept: dict[tuple[str, str], objects.NodeCondition] = {}
-    for each in reported:
-        if each.kind == UNREACHABLE or (each.node_id in down and each.kind in PATH_KINDS):
+    for condition in reported:
+        if condition.kind == UNREACHABLE or (condition.node_id in down and condition.kind in PATH_KINDS):
             continue
-        key = (each.kind, each.node_id)
+        key = (condition.kind, condition.node_id)
         kept[key] = objects.NodeCondition(
-            kind=each.kind,
-            node_id=each.node_id,
-            message=each.message[:MESSAGE_CHARACTERS_MAX],
+            kind=condition.kind,
+            node_id=condition.node_id,
+            message=condition.message[:MESSAGE_CHARACTERS_MAX],
             since_unix_ms=since.get(key) or now_unix_ms,
         )
     found = [kept[key] for key in sorted(kept)]
-    of_leader = [deepcopy(each) for each in before if each.kind == UNREACHABLE]
+    of_leader = [deepcopy(condition) for condition in before if condition.kind == UNREACHABLE]
     if len(found) <= CONDITIONS_MAX:
         return [*found, *of_leader]
-    found.sort(key=lambda each: (bool(each.node_id), each.kind == CLOSED_PROBE_PORT))  # what matters least is left out
+    found.sort(
+        key=lambda condition: (bool(condition.node_id), condition.kind == CLOSED_PROBE_PORT)
+    )  # what matters least is left out
     left_out = len(found) - CONDITIONS_MAX + 1
     more = objects.NodeCondition(
         kind=MORE, message=f"{left_out} more conditions", since_unix_ms=since.get((MORE, "")) or now_unix_ms

@@ -64,8 +64,8 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
         said: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
         said += _assumed_finds(store, node_id, report)
-        for each in said:
-            told.setdefault(each.volume_id, []).append((node_id, each))
+        for volume_report in said:
+            told.setdefault(volume_report.volume_id, []).append((node_id, volume_report))
     for volume_id, node_id in sorted(discarded):
         volume = store.get(objects.Volume, volume_id)
         if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
@@ -83,7 +83,9 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     ):
         draft.update(stored)
     return (
-        _note_volumes(draft, told, volumes) and all(merge_trash(draft, *each) for each in of_trash) and not tasks.full
+        _note_volumes(draft, told, volumes)
+        and all(merge_trash(draft, *report) for report in of_trash)
+        and not tasks.full
     )
 
 
@@ -151,7 +153,7 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
 
 
 def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_unix_ms: int) -> None:
-    down = {each.meta.id for each in store.table(objects.Node).where(_is_down)} if report.conditions else set()
+    down = {other.meta.id for other in store.table(objects.Node).where(_is_down)} if report.conditions else set()
     conditions = merged(node.conditions, report.conditions, down, now_unix_ms)
     del node.conditions[:]
     node.conditions.extend(conditions)

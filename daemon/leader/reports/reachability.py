@@ -22,7 +22,7 @@ UNREACHABLE_MESSAGE = "tasks on it cannot be reached from most other hosts; it g
 
 
 def concerns_reachability(node: objects.Node) -> bool:
-    return any(each.kind == UNREACHABLE or each.kind in DEAD_PATH_KINDS for each in node.conditions)
+    return any(condition.kind == UNREACHABLE or condition.kind in DEAD_PATH_KINDS for condition in node.conditions)
 
 
 def plan_reachability(draft: Draft) -> None:
@@ -35,7 +35,7 @@ def plan_reachability(draft: Draft) -> None:
         if node.meta.id in unreachable:
             conditions.add(kind=UNREACHABLE, message=UNREACHABLE_MESSAGE, since_unix_ms=draft.now_unix_ms)
         else:
-            del conditions[[each.kind for each in conditions].index(UNREACHABLE)]
+            del conditions[[condition.kind for condition in conditions].index(UNREACHABLE)]
 
 
 def unreachable_hosts(store: Store, now_unix_ms: int) -> set[str]:
@@ -63,7 +63,7 @@ def unreachable_hosts(store: Store, now_unix_ms: int) -> set[str]:
 
 
 def _dead_paths(node: objects.Node) -> set[str]:
-    return {each.node_id for each in node.conditions if each.kind in DEAD_PATH_KINDS}
+    return {condition.node_id for condition in node.conditions if condition.kind in DEAD_PATH_KINDS}
 
 
 def _is_ready(node: objects.Node) -> bool:

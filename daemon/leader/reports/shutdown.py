@@ -31,4 +31,4 @@ def _asks(node: objects.Node) -> bool:
 
 
 def _differs(node: objects.Node) -> bool:
-    return _asks(node) != any(each.holder == HOLDER for each in node.cordons)
+    return _asks(node) != any(cordon.holder == HOLDER for cordon in node.cordons)

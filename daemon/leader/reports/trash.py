@@ -59,7 +59,7 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
     """Takes over, in place, the list of earlier contents that the holder of the volume's claim has reported."""
     if not report.HasField("replaced") or (volume.node_id, volume.claim.number) != (node_id, report.claim):
         return
-    known = {each.id: deepcopy(each) for each in volume.replaced.entries}
+    known = {entry.id: deepcopy(entry) for entry in volume.replaced.entries}
     volume.ClearField("replaced")
     for told in report.replaced.entries[:REPLACED_MAX]:
         if _ID.fullmatch(told.id):
@@ -68,7 +68,7 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
 
 def _inner_record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
     """Keeps the time of an entry that another copy of the same image has too, and its secrets if the owner is known."""
-    twins = [each for each in entries_with_id(draft.store, told.id) if not each.is_going]
+    twins = [entry for entry in entries_with_id(draft.store, told.id) if not entry.is_going]
     for twin in twins:
         if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
             return twin.record
@@ -133,8 +133,8 @@ def _add_entry(draft: Draft, node_id: str, found: FoundVolume) -> None:
         volume.size_bytes = found.storage.size_bytes
         volume.created = True
     volume.snapshots.extend(found.snapshots)
-    for each in found.replaced.entries:
-        volume.replaced.entries.append(each)
+    for entry in found.replaced.entries:
+        volume.replaced.entries.append(entry)
     record = _record(draft, volume, found.trash)
     if entries_with_id(draft.store, record.id):
         record.id = removal_id(found.id)
@@ -155,7 +155,7 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
         return
     if task is None:
         key = found.id.rpartition("-")[2]
-        alike = [each for each in of_app(draft, DEFAULT_TENANT, volume.app) if each.anonymous.key == key]
+        alike = [other for other in of_app(draft, DEFAULT_TENANT, volume.app) if other.anonymous.key == key]
         volume.meta.name = alike[0].meta.name if len(alike) == 1 else "anonymous"
         _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
         return
@@ -163,7 +163,7 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
     spec = spec_of(task)
     owner.service, owner.slot, owner.key = task.service, task.slot, found.id.rpartition("-")[2]
     mount = next(
-        (each for each in spec.container.mounts if target_key(normal_target(each.target)) == owner.key), Mount()
+        (mount for mount in spec.container.mounts if target_key(normal_target(mount.target)) == owner.key), Mount()
     )
     owner.target = (found.target or mount.target)[:PATH_CHARACTERS_MAX]
     if owner.key == target_key(LAYER_TARGET):

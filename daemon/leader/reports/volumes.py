@@ -53,12 +53,12 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if report.HasField("full"):
         volume.full = report.full
         volume.out_of_inodes = report.out_of_inodes
-    told = {each.id: each for each in report.copies}
-    for each in volume.copies:
-        if (news := told.get(each.id)) is not None:
-            each.taken_unix_ms = news.taken_unix_ms or each.taken_unix_ms
-            each.ahead = news.ahead
-            each.current, each.problem = news.current, news.problem[:MESSAGE_CHARACTERS_MAX]
+    told = {copy.id: copy for copy in report.copies}
+    for stored_copy in volume.copies:
+        if (news := told.get(stored_copy.id)) is not None:
+            stored_copy.taken_unix_ms = news.taken_unix_ms or stored_copy.taken_unix_ms
+            stored_copy.ahead = news.ahead
+            stored_copy.current, stored_copy.problem = news.current, news.problem[:MESSAGE_CHARACTERS_MAX]
     if volume.HasField("move"):
         volume.move.problem = report.failed.get(volume.move.id, "")[:MESSAGE_CHARACTERS_MAX]
     if claim.state == Claim.STATE_RELEASING and report.released:
@@ -86,10 +86,10 @@ def _merge_own_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> No
     that host yet, and would keep writing without its promise.
     """
     may_rise = not copy.taken_unix_ms and (copy.shrunk or volume.HasField("search"))
-    for each in report.copies:
-        if each.id == copy.id and (each.taken_unix_ms < copy.taken_unix_ms or may_rise):
-            copy.shrunk = copy.shrunk or each.taken_unix_ms < copy.taken_unix_ms
-            copy.taken_unix_ms = each.taken_unix_ms
+    for reported_copy in report.copies:
+        if reported_copy.id == copy.id and (reported_copy.taken_unix_ms < copy.taken_unix_ms or may_rise):
+            copy.shrunk = copy.shrunk or reported_copy.taken_unix_ms < copy.taken_unix_ms
+            copy.taken_unix_ms = reported_copy.taken_unix_ms
             copy.current = False
 
 
@@ -104,10 +104,10 @@ def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
 def _merge_snapshots(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
     """Adopts the snapshots that were taken after the backup that the cluster was restored from."""
     for found in report.unknown_snapshots:
-        known = any(each.id == found for each in volume.snapshots) or DELETE + found in report.done
+        known = any(snapshot.id == found for snapshot in volume.snapshots) or DELETE + found in report.done
         if not known and len(found) <= SNAPSHOT_ID_CHARACTERS_MAX and len(volume.snapshots) < 2 * SNAPSHOTS_MAX:
             name = snapshot_name(found)
-            if any(each.name == name for each in volume.snapshots):
+            if any(snapshot.name == name for snapshot in volume.snapshots):
                 name = found
             volume.snapshots.add(id=found, handle=found, name=name, created_unix_ms=now_unix_ms)
 
@@ -137,18 +137,18 @@ def _merge_results(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
     volume.grow_problem = report.failed.get(growth, "")[:MESSAGE_CHARACTERS_MAX]
     if growth in report.done:
         volume.size_bytes = volume.storage.size_bytes
-    for each in list(volume.snapshots):
-        if why := report.failed.get(DELETE + each.id if each.discard else each.id):
-            note_failure(volume, f"snapshot {each.name}: {why}", now_unix_ms)
-            each.discard = False
-            if each.trash.end:
-                each.trash.end = Trashed.END_NONE
-        if (size := report.done.get(MEASURE + each.trash.id, "")).isdecimal():
-            each.trash.size_bytes = min(int(size[:20]), volume.size_bytes)
-        if each.id in report.failed or DELETE + each.id in report.done:
-            volume.snapshots.remove(each)
-        elif not each.handle:
-            each.handle = report.done.get(each.id, "")[:MESSAGE_CHARACTERS_MAX]
+    for snapshot in list(volume.snapshots):
+        if why := report.failed.get(DELETE + snapshot.id if snapshot.discard else snapshot.id):
+            note_failure(volume, f"snapshot {snapshot.name}: {why}", now_unix_ms)
+            snapshot.discard = False
+            if snapshot.trash.end:
+                snapshot.trash.end = Trashed.END_NONE
+        if (size := report.done.get(MEASURE + snapshot.trash.id, "")).isdecimal():
+            snapshot.trash.size_bytes = min(int(size[:20]), volume.size_bytes)
+        if snapshot.id in report.failed or DELETE + snapshot.id in report.done:
+            volume.snapshots.remove(snapshot)
+        elif not snapshot.handle:
+            snapshot.handle = report.done.get(snapshot.id, "")[:MESSAGE_CHARACTERS_MAX]
     if volume.restore.id in report.failed:
         note_failure(volume, f"it was not restored: {report.failed[volume.restore.id]}", now_unix_ms)
     if volume.restore.id in report.failed or volume.restore.id in report.done:

@@ -71,7 +71,7 @@ class AlertController:
         if clock.monotonic_s() < self._began_s + SETTLE_S or feature_level_of(store) < MONITORING_LEVEL:
             return None
         health = await self._tracker.current(reused_s=0)
-        problems = {key: each for key, each in health.problems.items() if each.may_alert}
+        problems = {key: problem for key, problem in health.problems.items() if problem.may_alert}
         if not (problems or self._durations.since_s or len(store.table(Alert)) or len(store.table(Silence))):
             return None
         now_s = clock.monotonic_s()
@@ -81,7 +81,9 @@ class AlertController:
         plan = partial(plan_alerts, observed=observed, logs=logs)
         if trial := preview(plan, store, clock.unix_ms(), new_id):
             changes = trial.changes(store.get, ("alerts",))
-            await self._read_logs([each.after for each in changes if _needs_logs(each.before, each.after)], logs)
+            await self._read_logs(
+                [change.after for change in changes if _needs_logs(change.before, change.after)], logs
+            )
             await self._leading.writer.commit(plan)
         busy = self._durations.since_s or self._durations.gone_s
         return ticker.next_tick(BUSY_S) - trio.current_time() if busy else None
@@ -94,7 +96,7 @@ class AlertController:
             lines: list[str] = []
 
             async def take(chunk: LogChunk) -> None:
-                lines.extend(sanitize_log_line(each.text) for each in chunk.lines)
+                lines.extend(sanitize_log_line(line.text) for line in chunk.lines)
                 logs[task.meta.id] = lines[-LINES_MAX:]
 
             request = ReadLogRequest(task_id=task.meta.id, tail_lines=LINES_MAX)
@@ -104,7 +106,7 @@ class AlertController:
 
         with trio.move_on_after(LOGS_S_MAX):
             async with trio.open_nursery() as nursery:
-                for task_id in sorted({each.task_id for each in alerts if not each.log_lines}):
+                for task_id in sorted({alert.task_id for alert in alerts if not alert.log_lines}):
                     if (task := self._store.get(objects.Task, task_id)) is not None:
                         nursery.start_soon(read, task)
 

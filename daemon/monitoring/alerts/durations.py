@@ -28,7 +28,7 @@ class Durations:
     _past: dict[Key, list[tuple[float, float]]] = field(default_factory=dict)  # start and end of recent episodes
 
     def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
-        stored = {key_of(each): each for each in alerts if is_open(each)}
+        stored = {key_of(alert): alert for alert in alerts if is_open(alert)}
         for key, problem in problems.items():
             if problem.excused:
                 continue

@@ -50,8 +50,8 @@ def symptoms_of(seen: RuleInputs, before: Iterable[Symptom]) -> list[Symptom]:
 
 
 def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
-    ranked = sorted(symptoms, key=lambda each: (not each.near, each.severity, each.task_id))
-    return {(each.subject_id, each.alert): each for each in ranked}
+    ranked = sorted(symptoms, key=lambda symptom: (not symptom.near, symptom.severity, symptom.task_id))
+    return {(symptom.subject_id, symptom.alert): symptom for symptom in ranked}
 
 
 def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:

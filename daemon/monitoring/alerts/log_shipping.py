@@ -18,9 +18,13 @@ ADVICE = "check the receiver; a larger `max-size` or `max-file` under `logging.o
 
 def shipping_symptoms(shipping: LogShipping, view: HostView) -> Iterator[Symptom]:
     """Names neither address nor error: viewers see alerts, and either may hold a secret."""
-    recent = (each for each in shipping.losses.values() if trio.current_time() - each.at_s < LOSS_REPORTED_S)
-    found = [(LOGS_LOST, each.receiver, each.reason) for each in recent]
-    found += [(LOGS_UNSENT, each.receiver, "the receiver takes no lines") for each in shipping.shipments if each.error]
+    recent = (loss for loss in shipping.losses.values() if trio.current_time() - loss.at_s < LOSS_REPORTED_S)
+    found = [(LOGS_LOST, failure.receiver, failure.reason) for failure in recent]
+    found += [
+        (LOGS_UNSENT, shipment.receiver, "the receiver takes no lines")
+        for shipment in shipping.shipments
+        if shipment.error
+    ]
     service_ids = _service_ids(view) if found else {}
     for alert, receiver, reason in found:
         if service_id := service_ids.get(receiver.service):
@@ -30,6 +34,9 @@ def shipping_symptoms(shipping: LogShipping, view: HostView) -> Iterator[Symptom
 def _service_ids(view: HostView) -> dict[tuple[str, ...], str]:
     frontends = (item.frontend for _, item in view.items_of("frontend"))
     return {
-        **{(each.tenant or DEFAULT_TENANT, each.app, each.service): each.service_id for each in frontends},
-        **{(each.meta.tenant or DEFAULT_TENANT, each.app, each.service): each.service_id for each in view.tasks},
+        **{
+            (frontend.tenant or DEFAULT_TENANT, frontend.app, frontend.service): frontend.service_id
+            for frontend in frontends
+        },
+        **{(task.meta.tenant or DEFAULT_TENANT, task.app, task.service): task.service_id for task in view.tasks},
     }

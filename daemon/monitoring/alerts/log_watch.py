@@ -98,17 +98,17 @@ class LogWatch:
         now_s = clock.monotonic_s()
         for service_id, watched in self._services.items():
             if now_s - watched.skipped_s < LOSS_REPORTED_S:
-                names = names_text([each.rule.name for each in watched.matches], "rules")
+                names = names_text([match.rule.name for match in watched.matches], "rules")
                 yield Symptom(
                     alert=LOGS_LOST,
                     subject_id=service_id,
                     reason=f"log lines were rotated away before they were matched against {names}",
                     advice="log less, or raise `max-size` or `max-file` under `logging.options`",
                 )
-            for each in (each for each in watched.matches if each.holds(now_s)):
-                rule = each.rule
-                task = each.task
-                often = f"{rule.count} log lines within {duration_text(int(each.within_s * 1000))} match"
+            for match in (match for match in watched.matches if match.holds(now_s)):
+                rule = match.rule
+                task = match.task
+                often = f"{rule.count} log lines within {duration_text(int(match.within_s * 1000))} match"
                 message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
                 yield Symptom(
                     alert=rule.name,
@@ -116,7 +116,7 @@ class LogWatch:
                     task_id=task.meta.id,
                     reason=f"{message} {rule.log_pattern[:200]}",
                     advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
-                    log_lines=map(sanitize_log_line, each.lines),
+                    log_lines=map(sanitize_log_line, match.lines),
                 )
 
     def _rules(self, service_id: str) -> list[AlertRule]:
@@ -125,7 +125,7 @@ class LogWatch:
     def _follow_view(self, nursery: trio.Nursery) -> None:
         tasks = {task.meta.id: task for task in self._view.tasks}
         for service_id, watched in list(self._services.items()):
-            if self._rules(service_id) != [each.rule for each in watched.matches]:
+            if self._rules(service_id) != [match.rule for match in watched.matches]:
                 for scope in self._services.pop(service_id).followers.values():
                     scope.cancel()
             for task_id in watched.followers.keys() - tasks.keys():  # the follower finishes the log
@@ -148,7 +148,7 @@ class LogWatch:
     async def _follow(self, task: Task, watched: _WatchedService, scope: trio.CancelScope) -> None:
         """Reads a task's log from the start of the longest rule window, so that a restarted daemon loses no match."""
         began_unix_ms = clock.unix_ms()
-        since_unix_ms = began_unix_ms - int(1000 * max(each.within_s for each in watched.matches))
+        since_unix_ms = began_unix_ms - int(1000 * max(match.within_s for match in watched.matches))
         with scope, self.boundary.containing(task.meta.id):
             while True:
                 is_known = task.meta.id in watched.followers
@@ -186,7 +186,7 @@ class LogWatch:
             self._throttled_until_s[tenant] = (
                 max(self._throttled_until_s.get(tenant, now_s), now_s) + took_s / SHARE_MAX
             )
-            size_bytes = sum(len(each.text) for each in lines)
+            size_bytes = sum(len(line.text) for line in lines)
             is_behind = size_bytes >= FULL_READ_BYTES_MIN or len(lines) >= FULL_READ_LINES_MIN
             lines = []
             await trio.sleep(max(self._throttled_until_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
@@ -195,5 +195,5 @@ class LogWatch:
 def _matching(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
     """Returns the matching (rule, line) pairs and the CPU seconds that matching took."""
     began_s = clock.thread_cpu_s()
-    found = [(each, line) for each in rules for line in lines if each.pattern.matches(line.text)]
+    found = [(rule, line) for rule in rules for line in lines if rule.pattern.matches(line.text)]
     return found, clock.thread_cpu_s() - began_s

@@ -66,21 +66,21 @@ class Observation:
 def plan_alerts(draft: Draft, observed: Observation, logs: Mapping[str, Sequence[str]]) -> None:
     """Creates, fires, resolves and deletes alerts, writing only changes. `logs` has the last lines by task id."""
     now_unix_ms = draft.now_unix_ms
-    before = {each.meta.id: each for each in draft.store.table(Alert)}
-    current = {key_of(each): deepcopy(each) for each in before.values() if is_open(each)}
-    resolved = {each.meta.id: each for each in before.values() if not is_open(each)}
+    before = {alert.meta.id: alert for alert in draft.store.table(Alert)}
+    current = {key_of(alert): deepcopy(alert) for alert in before.values() if is_open(alert)}
+    resolved = {alert.meta.id: alert for alert in before.values() if not is_open(alert)}
     _end(current, resolved, observed, now_unix_ms)
     _begin(current, observed, now_unix_ms, draft.new_id)
     _fire(current, observed, logs, now_unix_ms)
     _silence(draft, current.values())
     _explain(current, observed, now_unix_ms)
-    newest = sorted(resolved.values(), key=lambda each: -each.resolved_unix_ms)[:RESOLVED_MAX]
-    kept = [each for each in newest if now_unix_ms - each.resolved_unix_ms < RESOLVED_MS_MAX]
-    after = {each.meta.id: each for each in (*current.values(), *kept)}
+    newest = sorted(resolved.values(), key=lambda alert: -alert.resolved_unix_ms)[:RESOLVED_MAX]
+    kept = [alert for alert in newest if now_unix_ms - alert.resolved_unix_ms < RESOLVED_MS_MAX]
+    after = {alert.meta.id: alert for alert in (*current.values(), *kept)}
     for alert in before.values():
         if alert.meta.id not in after:
             draft.delete(alert)
-    for alert in sorted(after.values(), key=lambda each: bool(each.explained_by)):
+    for alert in sorted(after.values(), key=lambda alert: bool(alert.explained_by)):
         if draft.size_bytes >= PLAN_BYTES_MAX:
             break
         if alert.meta.id not in before:
@@ -91,7 +91,7 @@ def plan_alerts(draft: Draft, observed: Observation, logs: Mapping[str, Sequence
 
 def plan_silenced(draft: Draft) -> None:
     """Marks the open alerts that a silence matches, and deletes expired silences."""
-    alerts = [deepcopy(each) for each in draft.store.table(Alert) if is_open(each)]
+    alerts = [deepcopy(alert) for alert in draft.store.table(Alert) if is_open(alert)]
     _silence(draft, alerts)
     for alert in alerts:
         if alert != draft.store.get(Alert, alert.meta.id) and draft.size_bytes < PLAN_BYTES_MAX:
@@ -100,14 +100,16 @@ def plan_silenced(draft: Draft) -> None:
 
 def _by_priority(observed: Observation) -> list[Problem]:
     """Returns the problems that are not excused, the most important first."""
-    present = (each for each in observed.problems.values() if not each.excused)
-    return sorted(present, key=lambda each: (observed.cause_of(each) is not None, not each.critical, each.key))
+    present = (problem for problem in observed.problems.values() if not problem.excused)
+    return sorted(
+        present, key=lambda problem: (observed.cause_of(problem) is not None, not problem.critical, problem.key)
+    )
 
 
 def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observation, now_unix_ms: int) -> None:
     """Drops the pending alerts whose problem is over, and moves the firing ones to `resolved`."""
     recovering = {alert.explained_by for key, alert in current.items() if key not in observed.durations.gone_s}
-    previous = {key_of(each): each for each in sorted(resolved.values(), key=lambda each: each.resolved_unix_ms)}
+    previous = {key_of(alert): alert for alert in sorted(resolved.values(), key=lambda alert: alert.resolved_unix_ms)}
     left_s: dict[Key, float] = {}
     for key in observed.durations.gone_s:
         if (alert := current.get(key)) is None:
@@ -119,7 +121,9 @@ def _end(current: dict[Key, Alert], resolved: dict[str, Alert], observed: Observ
         left_s[key] = wait_s - observed.absent_s(key)
     # An earlier message would repeat the others of its group as firing, although their problems are over.
     ending = {
-        current[key].group for key, each in left_s.items() if 0 < each <= TOGETHER_S_MAX and should_notify(current[key])
+        current[key].group
+        for key, seconds in left_s.items()
+        if 0 < seconds <= TOGETHER_S_MAX and should_notify(current[key])
     }
     for key, seconds in left_s.items():
         alert = current[key]
@@ -141,12 +145,12 @@ def _resolve_wait_s(alert: Alert, previous: Alert | None, durations: Durations) 
     pauses_s = [start - end for (_, end), (start, _) in pairwise(durations.flapping(key_of(alert)))]
     if previous is not None:
         pauses_s.append((alert.since_unix_ms - previous.resolved_unix_ms) / 1000 + usual_s)
-    longest_s = max((each for each in pauses_s if each <= FLAPPING_WINDOW_S), default=0)
+    longest_s = max((seconds for seconds in pauses_s if seconds <= FLAPPING_WINDOW_S), default=0)
     return max(usual_s, min(2 * longest_s, FLAPPING_WAIT_S_MAX))
 
 
 def _begin(current: dict[Key, Alert], observed: Observation, now_unix_ms: int, new_id: Callable[[], str]) -> None:
-    counts = Counter(each.meta.tenant for each in current.values())
+    counts = Counter(other.meta.tenant for other in current.values())
     of_tenants = counts.total() - counts[""]
     for problem in _by_priority(observed):
         tenant = problem.tenant
@@ -212,8 +216,10 @@ def _cause_is_pending(problem: Problem, current: Mapping[Key, Alert], observed: 
 
 def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: int) -> None:
     """Hides each alert behind its cause, but only while receivers are being told about that cause."""
-    keys = {each.meta.id: key for key, each in current.items()}
-    excused = (each for each in observed.problems.values() if each.excused and each.reason)  # such as a slow start
+    keys = {other.meta.id: key for key, other in current.items()}
+    excused = (
+        problem for problem in observed.problems.values() if problem.excused and problem.reason
+    )  # such as a slow start
     for problem in (*_by_priority(observed), *excused):
         if (alert := current.get(problem.key)) is None or alert.state != Alert.STATE_FIRING:
             continue
@@ -234,11 +240,11 @@ def _explain(current: Mapping[Key, Alert], observed: Observation, now_unix_ms: i
 def _silence(draft: Draft, alerts: Iterable[Alert]) -> None:
     """Sets `silenced_by` on `alerts` in place, and deletes expired silences from the draft."""
     by_tenant = dict[str, list[Silence]]()
-    for silence in sorted(draft.store.table(Silence), key=lambda each: each.meta.id):
+    for silence in sorted(draft.store.table(Silence), key=lambda silence: silence.meta.id):
         if silence.ends_unix_ms <= draft.now_unix_ms:
             draft.delete(silence)
         else:
             by_tenant.setdefault(silence.meta.tenant, []).append(silence)
     for alert in alerts:
         silences = (*by_tenant.get(alert.meta.tenant, ()), *by_tenant.get("", ()))
-        alert.silenced_by = next((each.meta.id for each in silences if matches(each, alert)), "")
+        alert.silenced_by = next((silence.meta.id for silence in silences if matches(silence, alert)), "")

@@ -48,7 +48,7 @@ class PortWatch:
         while True:
             await ticker.sleep(POLL_INTERVAL_S)
             ready = [
-                each for each in self._view.tasks if each.status.ready and not spec_of(each).container.network_shared
+                task for task in self._view.tasks if task.status.ready and not spec_of(task).container.network_shared
             ]
             routed = _routed_ports(item.frontend for _, item in self._view.items_of("frontend")) if ready else {}
             watched = [(task, ports) for task in ready if (ports := _declared_ports(task, routed))]
@@ -66,7 +66,7 @@ class PortWatch:
         return found
 
     def symptoms(self) -> Iterator[Symptom]:
-        tasks = {each.meta.id: each for each in self._view.tasks if each.status.ready} if self._troubles else {}
+        tasks = {task.meta.id: task for task in self._view.tasks if task.status.ready} if self._troubles else {}
         for (task_id, port), trouble in self._troubles.items():
             if (task := tasks.get(task_id)) is None:
                 continue
@@ -86,7 +86,7 @@ def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str,
     found = defaultdict[tuple[str, str, str], set[int]](set)
     for front in frontends:
         for route in filter(forwards, front.http.routes):
-            weighted = [(each.service, each.port) for each in route.backends if each.weight]
+            weighted = [(backend.service, backend.port) for backend in route.backends if backend.weight]
             for service, port in weighted or [(front.service, route.port)]:
                 found[front.tenant, front.app, service].add(port)
     return found

@@ -36,7 +36,10 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
     if request.alert:
         _check_name(seen, request.alert, silence)
         silence.alert = request.alert
-    if sum(each.meta.tenant == silence.meta.tenant for each in unfiltered(draft.store).table(Silence)) >= SILENCES_MAX:
+    if (
+        sum(other.meta.tenant == silence.meta.tenant for other in unfiltered(draft.store).table(Silence))
+        >= SILENCES_MAX
+    ):
         raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
     silence.meta.id = draft.new_id()
     silence.meta.format = 1
@@ -44,14 +47,14 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
     silence.ends_unix_ms = draft.now_unix_ms + request.duration_ms
     silence.comment = request.comment
     silence.created_by = actor
-    count = sum(is_open(each) and matches(silence, each) for each in seen.table(Alert))
+    count = sum(is_open(alert) and matches(silence, alert) for alert in seen.table(Alert))
     draft.create(silence)
     return CreateSilenceReply(silence=silence, alert_count=count)
 
 
 def plan_end_silence(draft: Draft, text: str) -> Silence:
     """Deletes and returns the silence whose id starts with `text`. Raises Refused."""
-    found = [each for each in caller_view(draft.store).table(Silence) if _has_id(each, text)]
+    found = [silence for silence in caller_view(draft.store).table(Silence) if _has_id(silence, text)]
     if len(found) > 1:
         raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
     if not found:
@@ -67,13 +70,15 @@ def _has_id(stored: Any, text: str) -> bool:
 def _scope(store: Store, target: str) -> Silence:
     found = dict(_matching_scopes(store, target, short=False)) or dict(_matching_scopes(store, target, short=True))
     if not found:
-        known = (name_of(each) for kind in (objects.Node, objects.App, objects.Service) for each in store.table(kind))
+        known = (
+            name_of(subject) for kind in (objects.Node, objects.App, objects.Service) for subject in store.table(kind)
+        )
         rule = f"; for all alerts of this name, use --alert {target}" if target in DEFAULT_ALERTS else ""
         raise Refused(
             f"there is no alert, host, app, service or volume {target[:80]!r}{did_you_mean(target[:80], known)}{rule}",
             Kind.NOT_FOUND,
         )
-    if len({each.SerializeToString() for each in found.values()}) > 1:
+    if len({subject.SerializeToString() for subject in found.values()}) > 1:
         raise Refused(f"{target!r} may be {' or '.join(sorted(found)[:5])}; give the ID of one, or use --tenant")
     return next(iter(found.values()))
 

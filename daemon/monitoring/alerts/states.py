@@ -22,14 +22,14 @@ def sort_alerts(alerts: Iterable[Alert]) -> list[Alert]:
     """Sorts alerts: firing, pending, resolved; then causes before effects, the worst first, the newest first."""
     return sorted(
         alerts,
-        key=lambda each: (
-            _RANKS.get(each.state, len(_RANKS)),
-            -each.resolved_unix_ms,
-            bool(each.explained_by),
-            -each.severity,
-            -each.since_unix_ms,
-            each.subject,
-            each.meta.name,
+        key=lambda alert: (
+            _RANKS.get(alert.state, len(_RANKS)),
+            -alert.resolved_unix_ms,
+            bool(alert.explained_by),
+            -alert.severity,
+            -alert.since_unix_ms,
+            alert.subject,
+            alert.meta.name,
         ),
     )
 

@@ -98,7 +98,7 @@ class HostCheck:
             "drift": [
                 (now_s - at, message) for at, message in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
-            "path_problems": [each.message for each in self._failing_paths() if each.kind in FAILING_PATH_KINDS],
+            "path_problems": [path.message for path in self._failing_paths() if path.kind in FAILING_PATH_KINDS],
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             "quarantined_files": [
@@ -114,7 +114,7 @@ class HostCheck:
 
     def _ports_taken(self, network: Network) -> list[str]:
         listeners = self._system.listeners().describe(network.taken_ports())
-        return [f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in listeners]
+        return [f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in listeners]
 
     async def _ask_upstreams(self, upstreams: tuple[str, ...], found: dict[str, Any]) -> None:
         found["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
@@ -187,7 +187,10 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
     if leadership is None or leadership.current is None:
         return []
     failing = leadership.current.failing
-    return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
+    return [
+        (name, clock.unix_s() - failure.since_unix_ms / 1000, failure.error)
+        for name, failure in sorted(failing.items())
+    ]
 
 
 async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
@@ -205,6 +208,6 @@ async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
 
     with trio.move_on_after(MEASURING_S_MAX):
         async with trio.open_nursery() as nursery:
-            for host in (each for each in desired.hosts if each.node_id in voters and each is not desired.local):
+            for host in (host for host in desired.hosts if host.node_id in voters and host is not desired.local):
                 nursery.start_soon(measure, host.node_id, host.tunnel_address)
     return found

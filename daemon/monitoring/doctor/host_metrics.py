@@ -118,7 +118,7 @@ class HostMetrics:
             "fairway_policy_denied_packets_total",
             "counter",
             "First packets of connections that a policy denied on this host, or would have where it only counts.",
-            [Sample({"policy": names.get(each, each)}, count) for each, count in sorted(denied.items())],
+            [Sample({"policy": names.get(policy_id, policy_id)}, count) for policy_id, count in sorted(denied.items())],
         )
 
     def _tasks(self) -> Iterator[Family]:
@@ -141,7 +141,11 @@ class HostMetrics:
         )
         for name, help, value in (
             ("receivers", "Logs of tasks that are sent to a receiver.", len(shipments)),
-            ("receivers_failing", "Logs whose receiver takes nothing.", sum(bool(each.error) for each in shipments)),
+            (
+                "receivers_failing",
+                "Logs whose receiver takes nothing.",
+                sum(bool(shipment.error) for shipment in shipments),
+            ),
         ):
             yield _gauge(f"fairway_log_{name}", help, value)
 

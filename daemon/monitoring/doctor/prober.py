@@ -75,7 +75,7 @@ class Prober:
             if desired is not None:
                 await self._round(desired, round_index)
                 due_s = repeated_s + min(max(len(desired.hosts), REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
-                if trio.current_time() > due_s and any(each.failing or each.lossy for each in self._states.values()):
+                if trio.current_time() > due_s and any(state.failing or state.lossy for state in self._states.values()):
                     repeated_s = trio.current_time()
                     self._reports.repeat_conditions()
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
@@ -98,7 +98,7 @@ class Prober:
 
     def _condition_of(self, node_id: str) -> str:
         """Returns the kind of the simplest path's trouble. While the overlay works, lost probes show a closed port."""
-        underlay, overlay, large = (self._states.get((node_id, each), PathState()) for each in _PATHS)
+        underlay, overlay, large = (self._states.get((node_id, path), PathState()) for path in _PATHS)
         if node_id in self._answer_by_tcp:
             return CLOSED_PROBE_PORT if underlay.failing or overlay.failing else ""
         is_closed = underlay.failing and not overlay.lost_rounds

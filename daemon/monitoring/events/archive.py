@@ -162,7 +162,7 @@ class EventArchive:
     async def _flush(self) -> bool:
         if not (waiting := list(self._unwritten)):
             return True
-        events = [each for _, events in waiting for each in events]
+        events = [event for _, events in waiting for event in events]
         try:
             await self._run_in_thread(self._store_events, [span for span, _ in waiting], events, clock.unix_ms())
         except Refused:

@@ -42,7 +42,7 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
 def _others(voter: VoterContext) -> list[objects.Node]:
     """Returns the other voters, the leader first."""
     status = voter.member.status()
-    nodes = (voter.store.get(objects.Node, each) for each in status.voters if each != voter.identity.node_id)
+    nodes = (voter.store.get(objects.Node, node_id) for node_id in status.voters if node_id != voter.identity.node_id)
     return sorted(
         filter(None, nodes), key=lambda node: (node.meta.id != status.leader_id, node.state != objects.NODE_STATE_READY)
     )
@@ -67,5 +67,5 @@ async def _fill_some(voter: VoterContext, archive: EventArchive, node: objects.N
     span = reply.covered.after, reply.covered.until
     if not any(after <= span[0] < span[1] <= until for after, until in gaps):
         return False
-    await archive.add(span, [((each.event.revision, each.position), each.event) for each in reply.events])
+    await archive.add(span, [((event.event.revision, event.position), event.event) for event in reply.events])
     return True

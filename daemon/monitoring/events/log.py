@@ -34,12 +34,14 @@ class EventQueue:
             share = event.tenant if owner_of_event(event) is Owner.TENANT else None
             self._by_tenant.setdefault(share, deque()).append((self._position, event))
             if self._length > self._events_max:
-                self._pop(max(self._by_tenant, key=lambda each: len(self._by_tenant[each])))
+                self._pop(max(self._by_tenant, key=lambda tenant_name: len(self._by_tenant[tenant_name])))
 
     def after(self, position: int) -> tuple[list[objects.Event], int]:
         """Returns the events after `position`, and the new position. Position 0 precedes all events."""
         new = (
-            each for share in self._by_tenant.values() for each in takewhile(lambda e: e[0] > position, reversed(share))
+            event
+            for share in self._by_tenant.values()
+            for event in takewhile(lambda e: e[0] > position, reversed(share))
         )
         return [event for _, event in sorted(new)], self._position
 

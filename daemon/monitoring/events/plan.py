@@ -97,7 +97,7 @@ def _message(change: Change) -> list[EventDetails]:
             word = Region.State.Name(after.state).removeprefix("STATE_").lower()
             return [(word, after.problem, after.state != Region.STATE_ANSWERING)]
         case "task_files":
-            was, is_now = (isinstance(each, objects.TaskFile) and not each.in_trash for each in (before, after))
+            was, is_now = (isinstance(stored, objects.TaskFile) and not stored.in_trash for stored in (before, after))
             version = cast(objects.TaskFile, after or before).version
             return [(CREATED if is_now else REMOVED, f"version {version}", False)] if was != is_now else []
     kind = kind_of_table(change.table)
@@ -153,12 +153,12 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
 
 def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None) -> list[EventDetails]:
     details: list[EventDetails] = []
-    was_named, is_now_named = (each is not None and is_named(each) for each in (before, after))
+    was_named, is_now_named = (volume is not None and is_named(volume) for volume in (before, after))
     if was_named != is_now_named:
         details.append((CREATED if is_now_named else REMOVED, "", False))
     elif before is not None and after is not None and is_listed(before) and is_listed(after):
         details += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
-    known = {each.id: each.record for each in entries_of(before or objects.Volume())}
+    known = {entry.id: entry.record for entry in entries_of(before or objects.Volume())}
     for entry in entries_of(after or objects.Volume()):
         record = entry.record
         earlier = known.get(entry.id, Trashed())
@@ -178,12 +178,16 @@ def _volume(before: objects.Volume, after: objects.Volume) -> list[EventDetails]
         details.append(("moved", "", False))
     elif after.failure.message not in ("", before.failure.message):
         details.append(("failed", after.failure.message, True))
-    was, now = ({each.kind: each for each in side.problems if each.level} for side in (before, after))
+    was, now = ({problem.kind: problem for problem in side.problems if problem.level} for side in (before, after))
     for kind, problem in now.items():
         if kind not in was:
             details.append(("failed" if problem.failure else "degraded", problem.message, True))
     if not after.removing:
-        details += [(RECOVERED, f"resolved: {each.message}", False) for kind, each in was.items() if kind not in now]
+        details += [
+            (RECOVERED, f"resolved: {old_problem.message}", False)
+            for kind, old_problem in was.items()
+            if kind not in now
+        ]
     return details
 
 

@@ -41,7 +41,7 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
     elif 0 < count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
         reason = f"fewer than three hosts vote: {NOT_REDUNDANT}"
         yield Problem(names.MAJORITY_AT_RISK, cluster, reason, add_voter_advice(context.store.table(objects.Node)))
-    of_hosts, of_routes = (each - context.now_unix_ms if each else None for each in context.authorities)
+    of_hosts, of_routes = (authority - context.now_unix_ms if authority else None for authority in context.authorities)
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
     for finding in doctor.webhook_findings(context.store.table(Webhook), cluster.rehearsal):
@@ -54,8 +54,8 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
 def _should_be_redundant(context: HealthContext) -> bool:
     """Returns False for a cluster that never had three voters, or that an operator has shrunk in good health."""
     hosts = len(context.store.table(objects.Node))
-    alerts = (each for each in context.store.table(Alert) if each.meta.name == names.MAJORITY_AT_RISK)
-    if hosts > 1 and any(each.state != Alert.STATE_RESOLVED for each in alerts):
+    alerts = (alert for alert in context.store.table(Alert) if alert.meta.name == names.MAJORITY_AT_RISK)
+    if hosts > 1 and any(alert.state != Alert.STATE_RESOLVED for alert in alerts):
         return True
     return context.was_redundant and hosts >= REDUNDANT_VOTERS_MIN
 

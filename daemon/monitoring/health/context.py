@@ -66,23 +66,25 @@ class HealthContext:
     @cached_property
     def without_runtime(self) -> set[str]:
         """Returns the ids of the ready hosts whose containerd does not answer, so that nobody watches their tasks."""
-        return {each.meta.id for each in self.store.table(objects.Node).where(_lacks_runtime)}
+        return {node.meta.id for node in self.store.table(objects.Node).where(_lacks_runtime)}
 
     @cached_property
     def invalid_certificates(self) -> Mapping[str, Certificate]:
         """Returns, by host name, the certificates that clients refuse now. One whose order is under way is left out."""
         troubled = self.store.table(Certificate).where(_has_problem)
-        dated = ((each, each.own if each.own.problem else each) for each in troubled)
+        dated = ((certificate, certificate.own if certificate.own.problem else certificate) for certificate in troubled)
         now = self.now_unix_ms
         return {
-            each.meta.name: each for each, its in dated if not its.not_before_unix_ms <= now < its.not_after_unix_ms
+            certificate.meta.name: certificate
+            for certificate, its in dated
+            if not its.not_before_unix_ms <= now < its.not_after_unix_ms
         }
 
     @cached_property
     def firing(self) -> set[tuple[str, str]]:
         """Returns the subject's id and the name of each alert that fires."""
         alerts = self.store.table(Alert)
-        return {(each.subject_id, each.meta.name) for each in alerts if each.state == Alert.STATE_FIRING}
+        return {(alert.subject_id, alert.meta.name) for alert in alerts if alert.state == Alert.STATE_FIRING}
 
     def sibling(self, service: objects.Service, name: str) -> objects.Service | None:
         return self.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
@@ -100,11 +102,11 @@ class HealthContext:
     def away(self) -> list[str]:
         """Returns the ids of the hosts that are down or out of service."""
         return [
-            each.meta.id
-            for each in self.store.table(objects.Node)
-            if each.state == objects.NODE_STATE_DOWN
-            or each.availability == objects.AVAILABILITY_DRAINING
-            or self._is_planned(each)
+            node.meta.id
+            for node in self.store.table(objects.Node)
+            if node.state == objects.NODE_STATE_DOWN
+            or node.availability == objects.AVAILABILITY_DRAINING
+            or self._is_planned(node)
         ]
 
     def any_planned(self, node_ids: Iterable[str]) -> bool:
@@ -134,7 +136,7 @@ class HealthContext:
 
 
 def _lacks_runtime(node: objects.Node) -> bool:
-    return node.state == objects.NODE_STATE_READY and any(each.kind == CONTAINERD for each in node.conditions)
+    return node.state == objects.NODE_STATE_READY and any(condition.kind == CONTAINERD for condition in node.conditions)
 
 
 def _has_problem(certificate: Certificate) -> bool:

@@ -69,7 +69,7 @@ def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
         case _:
             return []
     worst: dict[str, Problem] = {}
-    for problem in sorted(found, key=lambda each: (each.excused, not each.critical)):
+    for problem in sorted(found, key=lambda problem: (problem.excused, not problem.critical)):
         worst.setdefault(problem.name, problem)
     return list(worst.values())
 

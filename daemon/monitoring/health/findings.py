@@ -46,8 +46,14 @@ _NOTES = (names.ROLLED_BACK, names.IMAGE_OUTDATED)
 
 def service_findings(health: Health) -> list[Finding]:
     """Returns the findings of all services, the worst first."""
-    of_services = (each for each in health.by_subject.values() if isinstance(each[0].subject, objects.Service))
-    found = sorted((each for problems in of_services for each in _findings(problems)), key=lambda each: -each.level)
+    of_services = (
+        service_problems
+        for service_problems in health.by_subject.values()
+        if isinstance(service_problems[0].subject, objects.Service)
+    )
+    found = sorted(
+        (finding for problems in of_services for finding in _findings(problems)), key=lambda problem: -problem.level
+    )
     if left_out := found[SERVICES_MAX:]:
         found[SERVICES_MAX:] = [shown_note("services", f"and {len(left_out)} more", "`fairway why` lists them")]
     for finding in found:

@@ -32,8 +32,8 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
     since_unix_ms = node.state_since_unix_ms
     planned = context.any_planned([node_id])
     if node.state == objects.NODE_STATE_DOWN:
-        draining = (each for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING)
-        retired = any(each.holder == OPERATORS for each in draining)
+        draining = (cordon for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING)
+        retired = any(cordon.holder == OPERATORS for cordon in draining)
         reason = f"the host is down: {node.state_message or 'not heard of'}"
         advice = doctor.DOWN_ADVICE
         excused = planned or retired
@@ -51,14 +51,14 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
         )
     unsure = planned or node.state != objects.NODE_STATE_READY
     told = _was_filled_by_task(node, context)
-    if broken := [each for each in node.conditions if each.kind in _UNHEALTHY]:
-        only_disk = all(each.kind == conditions.DISK for each in broken)
+    if broken := [condition for condition in node.conditions if condition.kind in _UNHEALTHY]:
+        only_disk = all(condition.kind == conditions.DISK for condition in broken)
         yield Problem(
             names.HOST_UNHEALTHY,
             node,
-            "; ".join(f"{each.kind}: {each.message}" for each in broken),
+            "; ".join(f"{condition.kind}: {condition.message}" for condition in broken),
             conditions.BLOCKING.get(broken[0].kind, ("", "see `fairway doctor`"))[1].format(host=name),
-            critical=any(each.kind in conditions.EVICTING for each in broken),
+            critical=any(condition.kind in conditions.EVICTING for condition in broken),
             excused=unsure or (only_disk and told),
             causes=[(node_id, names.DISK_FILLING)] if only_disk else [],
             node=name,
@@ -81,9 +81,9 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
 def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
     if not (paths := context.failing_paths.get(node.meta.id)):
         return
-    blocked = [each for each in paths if each.is_blocked]
-    peers = sorted({context.name_of(each.peer_id) for each in blocked or paths})
-    kinds = ", ".join(sorted({each.kind for each in blocked or paths}))
+    blocked = [path for path in paths if path.is_blocked]
+    peers = sorted({context.name_of(path.peer_id) for path in blocked or paths})
+    kinds = ", ".join(sorted({path.kind for path in blocked or paths}))
     fate = "do not arrive" if blocked else "are often lost"
     effect = "; it gets no new tasks and no traffic" if conditions.is_unreachable(node) else ""
     yield Problem(
@@ -92,7 +92,7 @@ def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Probl
         f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds}){effect}",
         f"`fairway network trace {node.meta.name} {peers[0]}` says which hop fails",
         critical=bool(blocked),
-        excused=all(context.any_planned([node.meta.id, each.peer_id]) for each in paths),
+        excused=all(context.any_planned([node.meta.id, path.peer_id]) for path in paths),
         node=node.meta.name,
     )
 
@@ -102,7 +102,7 @@ def _was_filled_by_task(node: objects.Node, context: HealthContext) -> bool:
 
     That alert is not recorded as a cause of the host's, which would reveal the task's app to other tenants.
     """
-    silenced = {each.subject_id for each in context.store.table(Alert).where(_is_silenced_disk_stop)}
+    silenced = {alert.subject_id for alert in context.store.table(Alert).where(_is_silenced_disk_stop)}
     return any(
         task.node_id == node.meta.id
         and task.service_id not in silenced

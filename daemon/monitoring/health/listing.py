@@ -31,17 +31,17 @@ class VisibleProblems:
 
     def of(self, subject_id: str) -> list[Problem]:
         """Returns the problems of one object, the worst first."""
-        return [each for each in self.health.of(subject_id) if self.without_causes(each) is not None]
+        return [problem for problem in self.health.of(subject_id) if self.without_causes(problem) is not None]
 
     def all(self) -> list[Problem]:
-        return [each for subject_id in self.health.by_subject for each in self.of(subject_id)]
+        return [problem for subject_id in self.health.by_subject for problem in self.of(subject_id)]
 
     def with_causes(self, problem: Problem) -> CurrentProblem:
         """Returns the message for a problem that the caller sees."""
         problems = self.health.problems
         shown = CurrentProblem()
         shown.MergeFrom(self.without_causes(problem) or CurrentProblem())
-        causes = [each for key in _causes(problems, problem.key) if (each := self.without_causes(problems[key]))]
+        causes = [cause for key in _causes(problems, problem.key) if (cause := self.without_causes(problems[key]))]
         del causes[CAUSES_MAX - 1 : -1]
         shown.causes.extend(causes)
         return shown
@@ -64,18 +64,20 @@ def list_problems(store: Store, health: Health, target: str) -> ListProblemsRepl
     visible = VisibleProblems(store, health)
     if kind == "app" and (app := store.get(objects.App, next(iter(ids)))) is not None:
         place = tenant_of(app), app.meta.name
-        chosen = [each for each in visible.all() if (each.tenant, app_of(each.subject)) == place]
+        chosen = [problem for problem in visible.all() if (problem.tenant, app_of(problem.subject)) == place]
         services = [*store.table(objects.Service).by("app", place)]
     else:
         services = [*filter(None, map(store.table(objects.Service).get, ids))]
-        chosen = [each for subject_id in ids for each in visible.of(subject_id)] if target else visible.all()
-    chosen.sort(key=lambda each: (-each.state, each.tenant, name_of(each.subject), each.key))
+        chosen = [problem for subject_id in ids for problem in visible.of(subject_id)] if target else visible.all()
+    chosen.sort(key=lambda problem: (-problem.state, problem.tenant, name_of(problem.subject), problem.key))
     reply = ListProblemsReply(target_kind=kind, left_out_count=max(0, len(chosen) - PROBLEMS_MAX))
-    reply.stopped_services.extend(sorted(f"{each.app}/{each.meta.name}" for each in services if each.stopped))
-    for each in chosen:
-        if app_name := app_of(each.subject):
-            name = f"{each.tenant}/{app_name}"
-            reply.app_states[name] = max(reply.app_states[name], each.state)
+    reply.stopped_services.extend(
+        sorted(f"{service.app}/{service.meta.name}" for service in services if service.stopped)
+    )
+    for problem in chosen:
+        if app_name := app_of(problem.subject):
+            name = f"{problem.tenant}/{app_name}"
+            reply.app_states[name] = max(reply.app_states[name], problem.state)
     reply.problems.extend(map(visible.with_causes, chosen[:PROBLEMS_MAX]))
     return reply
 
@@ -83,7 +85,11 @@ def list_problems(store: Store, health: Health, target: str) -> ListProblemsRepl
 def _causes(problems: Mapping[Key, Problem], key: Key) -> Iterator[Key]:
     """Yields the nearest cause of a problem, then the nearest of that one, and so on."""
     passed = {key}
-    while found := [each for each in problems[key].causes if each not in passed and _is_stated(problems.get(each))]:
+    while found := [
+        cause_key
+        for cause_key in problems[key].causes
+        if cause_key not in passed and _is_stated(problems.get(cause_key))
+    ]:
         passed.add(key := found[-1])
         yield key
 
@@ -97,10 +103,10 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
     if target in store.table(objects.Service):
         return "service", {target}
     app, _, name = target.rpartition("/")
-    services = (each for each in store.table(objects.Service) if app in ("", each.app))
+    services = (service for service in store.table(objects.Service) if app in ("", service.app))
     stem, _, slot = name.rpartition(".")
     spellings = {name, stem} if stem and slot.isdigit() else {name}
-    if not any(spellings & {each.meta.name, each.spec.container_name} for each in services):
+    if not any(spellings & {service.meta.name, service.spec.container_name} for service in services):
         # These come first, since a search of the tasks that fails compares the name with each of them.
         for kind, find in (("app", lookup.find_app), ("node", lookup.find_node), ("volume", lookup.find_volume)):
             try:
@@ -109,15 +115,17 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
                 if refused.kind is not Kind.NOT_FOUND:
                     raise
         if others := _find_others(store, target):
-            return kind_name_of(others[0]), {each.meta.id for each in others}
+            return kind_name_of(others[0]), {other.meta.id for other in others}
     ids = {task.service_id for task in lookup.find_tasks(store, target)}
-    ids = ids or {each.meta.id for each in lookup.find_services(store, target)}
+    ids = ids or {service.meta.id for service in lookup.find_services(store, target)}
     # An app often has the name of its main service, and no other spelling selects the app.
-    ids |= {each.meta.id for each in store.table(objects.Service) if each.app == target}
-    return "service", ids | {each.meta.id for each in store.table(objects.Volume) if each.app == target}
+    ids |= {service.meta.id for service in store.table(objects.Service) if service.app == target}
+    return "service", ids | {volume.meta.id for volume in store.table(objects.Volume) if volume.app == target}
 
 
 def _find_others(store: Store, target: str) -> list[Any]:
     """Returns the certificates, tokens, regions and other objects that have this name or id."""
-    kinds = (each for each in SUBJECTS.values() if each not in (objects.Service, objects.Node, objects.Volume))
-    return [each for kind in kinds for each in store.table(kind) if target in (each.meta.name, each.meta.id)]
+    kinds = (subject for subject in SUBJECTS.values() if subject not in (objects.Service, objects.Node, objects.Volume))
+    return [
+        subject for kind in kinds for subject in store.table(kind) if target in (subject.meta.name, subject.meta.id)
+    ]

@@ -29,17 +29,17 @@ def failing_paths(store: Store) -> dict[str, set[FailingPath]]:
     nodes = store.table(objects.Node)
     ends: dict[str, set[FailingPath]] = defaultdict(set)
     for node in nodes.where(_reports_paths):
-        for each in node.conditions:
-            peer = nodes.get(each.node_id) if each.kind in FAILING_PATH_KINDS else None
+        for condition in node.conditions:
+            peer = nodes.get(condition.node_id) if condition.kind in FAILING_PATH_KINDS else None
             if peer is not None and peer.state == objects.NODE_STATE_READY:
-                ends[node.meta.id].add(FailingPath(peer.meta.id, each.kind))
-                ends[peer.meta.id].add(FailingPath(node.meta.id, each.kind))
+                ends[node.meta.id].add(FailingPath(peer.meta.id, condition.kind))
+                ends[peer.meta.id].add(FailingPath(node.meta.id, condition.kind))
     unreachable = {node.meta.id for node in nodes.where(is_unreachable)}
-    rank = {key: (key in unreachable, len({each.peer_id for each in paths}), key) for key, paths in ends.items()}
+    rank = {key: (key in unreachable, len({path.peer_id for path in paths}), key) for key, paths in ends.items()}
     return {
         node_id: own
         for node_id, paths in ends.items()
-        if (own := {each for each in paths if rank[each.peer_id] < rank[node_id]})
+        if (own := {path for path in paths if rank[path.peer_id] < rank[node_id]})
     }
 
 
@@ -51,7 +51,7 @@ class BlockedPaths:
         self._networks: dict[str, set[str]] = {}
         self.by_host: dict[str, dict[str, str]] = {}  # by the task's host, then the client's: the id of the host named
         for node_id, paths in failing.items():
-            peers = sorted({each.peer_id for each in paths if each.is_blocked})
+            peers = sorted({path.peer_id for path in paths if path.is_blocked})
             for peer_id in peers:
                 self.by_host.setdefault(node_id, {})[peer_id] = node_id
                 if len(peers) <= FAR_ENDS_MAX:
@@ -59,7 +59,9 @@ class BlockedPaths:
 
     def service_ids(self) -> set[str]:
         """Returns the services that may be affected."""
-        return {task.service_id for each in self.by_host for task in self._store.table(objects.Task).by("node", each)}
+        return {
+            task.service_id for node_id in self.by_host for task in self._store.table(objects.Task).by("node", node_id)
+        }
 
     def cutting_off(self, task: objects.Task, is_public: bool) -> dict[str, str]:
         """Returns the part of `by_host` that matters to the task. Every host has clients of a public service."""
@@ -78,4 +80,6 @@ class BlockedPaths:
 
 
 def _reports_paths(node: objects.Node) -> bool:
-    return node.state == objects.NODE_STATE_READY and any(each.kind in FAILING_PATH_KINDS for each in node.conditions)
+    return node.state == objects.NODE_STATE_READY and any(
+        condition.kind in FAILING_PATH_KINDS for condition in node.conditions
+    )

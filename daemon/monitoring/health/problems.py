@@ -135,9 +135,9 @@ class Health:
     @cached_property
     def by_subject(self) -> Mapping[str, Sequence[Problem]]:
         """Leaves out the problems without a reason, which only keep an alert open."""
-        stated = (each for each in self.problems.values() if each.reason)
+        stated = (problem for problem in self.problems.values() if problem.reason)
         found = dict[str, list[Problem]]()
-        for problem in sorted(stated, key=lambda each: (-each.state, -len(each.causes), each.name)):
+        for problem in sorted(stated, key=lambda problem: (-problem.state, -len(problem.causes), problem.name)):
             found.setdefault(problem.subject.meta.id, []).append(problem)
         return found
 

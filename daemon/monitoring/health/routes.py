@@ -17,13 +17,13 @@ from spec.http.routes import forwards
 def other_backends(service: objects.Service) -> list[str]:
     """Returns the names of the other services to which the service's routes send requests, or turn for logins."""
     routes = service.spec.http.routes
-    backends = {each.service for route in filter(forwards, routes) for each in route.backends if each.weight}
+    backends = {backend.service for route in filter(forwards, routes) for backend in route.backends if backend.weight}
     return sorted(backends.union(route.external_auth.service for route in routes) - {service.meta.name, ""})
 
 
 def backend_causes(service: objects.Service, context: HealthContext) -> list[Key]:
     found = filter(None, (context.sibling(service, name) for name in other_backends(service)))
-    return [(each.meta.id, name) for each in found for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+    return [(backend.meta.id, name) for backend in found for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
 
 
 def with_invalid_certificates(context: HealthContext) -> Iterator[str]:

@@ -61,7 +61,10 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found += route_problems(as_published(service), context) if health.wanted else ()
     found += _of_autoscaling(health)
     found += list(_reported_of_service(health, found, context))
-    yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
+    yield from (
+        replace(problem, ignored=problem.rule is None and problem.name in service.spec.alerts.ignored)
+        for problem in found
+    )
     if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
         yield from from_finding(names.ADDRESS_FAILING, service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
@@ -74,8 +77,10 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
 
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
     """Yields the health of each service in `depends_on` that exists and was not skipped by a rollback."""
-    found = (context.sibling(service, each.service) for each in all_dependencies(service))
-    return (_health_of(each, context) for each in found if each is not None and not each.skipped)
+    found = (context.sibling(service, dependency.service) for dependency in all_dependencies(service))
+    return (
+        _health_of(dependency, context) for dependency in found if dependency is not None and not dependency.skipped
+    )
 
 
 def _release_rollback(service: objects.Service, context: HealthContext) -> ServiceProblem | None:
@@ -277,7 +282,7 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     cut = [(task, far) for task in health.tasks if (far := paths.cutting_off(task, published or has_routes(service)))]
     if not cut:
         return
-    task, far = min(cut, key=lambda each: (-len(each[1]), each[0].slot))
+    task, far = min(cut, key=lambda item: (-len(item[1]), item[0].slot))
     here = context.name_of(task.node_id)
     peers = sorted(map(context.name_of, far))
     yield Problem(
@@ -285,7 +290,7 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         service,
         f"packets between {task.meta.name} on {here} and {names_text(peers, 'hosts')} do not arrive",
         f"for an admin of the cluster, `fairway network trace {here} {peers[0]}` says which hop fails",
-        excused=all(context.any_planned([each.node_id, peer_id]) for each, ends in cut for peer_id in ends),
+        excused=all(context.any_planned([task.node_id, peer_id]) for task, ends in cut for peer_id in ends),
         causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(far.values()))],
         node=here,
     )
@@ -301,9 +306,11 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
         return None
     healths = _dependencies(service, context)
     failed = [
-        each.service
-        for each in healths
-        if each.failed_run() or is_cancelled(each.service) or (each.is_down and not _is_starting(each))
+        service_health.service
+        for service_health in healths
+        if service_health.failed_run()
+        or is_cancelled(service_health.service)
+        or (service_health.is_down and not _is_starting(service_health))
     ]
     return Problem(
         names.ROLLOUT_STUCK,
@@ -312,12 +319,14 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
         advice_on(service, f"see `fairway ps {service.app}`"),
         excused=not failed,
         starting=not failed,
-        causes=[(each.meta.id, name) for each in failed for name in (names.JOB_FAILED, names.BELOW_REPLICAS)],
+        causes=[(service.meta.id, name) for service in failed for name in (names.JOB_FAILED, names.BELOW_REPLICAS)],
     )
 
 
 def _is_full(volume: objects.Volume, context: HealthContext) -> bool:
-    return any(each.name == names.VOLUME_FILLING and each.critical for each in volume_problems(volume, context))
+    return any(
+        problem.name == names.VOLUME_FILLING and problem.critical for problem in volume_problems(volume, context)
+    )
 
 
 def _last_hosts(health: ServiceHealth) -> set[str]:
@@ -336,7 +345,7 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
     service = health.service
     hosts = _last_hosts(health)
     causes = [(service.meta.id, names.DISK_OVERUSE)]
-    for task in (each for each in health.unready if each.status.state != objects.TASK_STATE_RUNNING):
+    for task in (task for task in health.unready if task.status.state != objects.TASK_STATE_RUNNING):
         for name in named_volumes(spec_of(task)):
             if (volume := volume_of(store, service.meta.tenant, service.app, spec_of(task), name)) is not None:
                 hosts.add(volume.node_id)
@@ -401,15 +410,15 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
             planned, causes = _outside_causes(health, context)
-            down = [each for each in known if health.is_down and each.name == names.BELOW_REPLICAS]
+            down = [problem for problem in known if health.is_down and problem.name == names.BELOW_REPLICAS]
             yield replace(
                 problem,
                 task=next((task for task in health.tasks if task.status.ready), None),
-                excused=planned or any(each.excused for each in down),
+                excused=planned or any(problem.excused for problem in down),
                 causes=[
                     *causes,
                     *backend_causes(service, context),
                     *((service.meta.id, name) for name in (names.LIMIT_REACHED, names.PORT_FAILING)),
-                    *(each.key for each in down),
+                    *(problem.key for problem in down),
                 ],
             )

@@ -81,10 +81,10 @@ class HealthTracker:
             return self._last
 
     async def _examine(self, complete: bool) -> Health:
-        alerts = [each for each in self._store.table(Alert) if each.state != Alert.STATE_RESOLVED]
+        alerts = [alert for alert in self._store.table(Alert) if alert.state != Alert.STATE_RESOLVED]
         symptoms = self._symptoms()
         images = self._images()
-        due = self._due(complete) | symptoms.keys() | images.keys() | {each.subject_id for each in alerts}
+        due = self._due(complete) | symptoms.keys() | images.keys() | {alert.subject_id for alert in alerts}
         voters = self._voters()
         self._was_redundant |= len(voters) >= REDUNDANT_VOTERS_MIN
         context = HealthContext(
@@ -107,12 +107,12 @@ class HealthTracker:
             if subject is None or getattr(subject, "removing", False):
                 continue
             subjects[subject_id], found = subject, self.boundary.run(subject_id, problems_of, subject, context)
-            problems.update((each.key, each) for each in found or ())
+            problems.update((problem.key, problem) for problem in found or ())
             if found is None:
                 unknown.add(subject_id)
             if found != [] or is_watched(subject):
                 self._recheck_ids.add(subject_id)
-        for fault in sorted(self._store.table(PlannerFault), key=lambda each: (not each.blocking, each.meta.id)):
+        for fault in sorted(self._store.table(PlannerFault), key=lambda fault: (not fault.blocking, fault.meta.id)):
             if (subject := find_subject(self._store, fault.subject_id)) is not None:
                 subjects[fault.subject_id], problem = subject, problem_of_fault(fault, subject)
                 problems.setdefault(problem.key, problem)
@@ -127,14 +127,14 @@ class HealthTracker:
                 problems.setdefault(key, Problem(alert.meta.name, subject, excused=True))
         if self.leading is None:
             self.boundary.end_round()  # the leader's loop does that for its own tracker
-        return Health(problems, frozenset(each.subject_id for each in alerts) - subjects.keys())
+        return Health(problems, frozenset(alert.subject_id for alert in alerts) - subjects.keys())
 
     def _due(self, complete: bool) -> set[str]:
         store = self._store
         due = set(self._recheck_ids)
         batch = self._changes.take()
         if batch.resync or not complete:
-            due.update(each.meta.id for kind in SUBJECTS.values() for each in store.table(kind))
+            due.update(subject.meta.id for kind in SUBJECTS.values() for subject in store.table(kind))
         for change in batch.changes:
             if change.table in SUBJECTS:
                 due.add(change.id)
@@ -143,15 +143,17 @@ class HealthTracker:
         renewed = any(change.table in ("clusters", "route_authorities") for change in batch.changes)
         if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
             self._swept_s, self._authorities = clock.monotonic_s(), _authorities(store)
-            due.update(each.meta.id for kind in ("certificates", "accounts") for each in store.table(SUBJECTS[kind]))
+            due.update(
+                subject.meta.id for kind in ("certificates", "accounts") for subject in store.table(SUBJECTS[kind])
+            )
             due.update(node.meta.id for node in store.table(objects.Node).where(has_security_updates))
         return due
 
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
         found: dict[str, list[tuple[str, Symptom]]] = {}
         for node_id, symptoms in sorted(self._reported().items()):
-            for each in symptoms if node_id in self._store.table(objects.Node) else ():
-                found.setdefault(each.subject_id or node_id, []).append((node_id, each))
+            for symptom in symptoms if node_id in self._store.table(objects.Node) else ():
+                found.setdefault(symptom.subject_id or node_id, []).append((node_id, symptom))
         return found
 
     def _reported(self) -> Mapping[str, Sequence[Symptom]]:
@@ -166,8 +168,8 @@ class HealthTracker:
         if self.leading is None:
             return {}
         status = self._voter.member.status()
-        heard = {each.node_id for each in status.peers if 0 <= each.last_heard_ms <= VOTER_SILENT_MS_MAX}
-        return {each: each in heard or each == self._voter.identity.node_id for each in status.voters}
+        heard = {peer.node_id for peer in status.peers if 0 <= peer.last_heard_ms <= VOTER_SILENT_MS_MAX}
+        return {node_id: node_id in heard or node_id == self._voter.identity.node_id for node_id in status.voters}
 
 
 class HealthTrackers:
@@ -225,8 +227,8 @@ def _depends_on_host(alert: Alert, context: HealthContext) -> bool:
 
 def _authorities(store: Store) -> tuple[int, int]:
     """Returns when the host CA and the route CA expire, in Unix ms; 0 for one that is not in use."""
-    routed = any(each.issuer == CLUSTER_ISSUER for each in store.table(Certificate))
-    of_hosts = next((each.ca_certificate_pem for each in store.table(objects.Cluster)), b"")
+    routed = any(certificate.issuer == CLUSTER_ISSUER for certificate in store.table(Certificate))
+    of_hosts = next((cluster.ca_certificate_pem for cluster in store.table(objects.Cluster)), b"")
     of_routes = route_authority(store).certificate_pem.encode() if routed else b""
     hosts, routes = (validity_unix_ms(load_certificate(pem))[1] if pem else 0 for pem in (of_hosts, of_routes))
     return hosts, routes

@@ -25,18 +25,18 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
     if volume.removing:
         return
     home = context.name_of(volume.node_id)
-    for each in volume.problems:
-        if not (each.level or each.kind in _ALERT_BY_VOLUME_PROBLEM):
+    for problem in volume.problems:
+        if not (problem.level or problem.kind in _ALERT_BY_VOLUME_PROBLEM):
             continue
-        name = _ALERT_BY_VOLUME_PROBLEM.get(each.kind, names.VOLUME_NOTICE)
+        name = _ALERT_BY_VOLUME_PROBLEM.get(problem.kind, names.VOLUME_NOTICE)
         hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
-        if each.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
+        if problem.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
             hosts.update(context.away)
         own_size = name == names.VOLUME_FILLING and volume.full
         causes = host_causes(hosts, *(() if own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
         if name == names.COPY_LAGGING:
             causes += [(node_id, names.PATH_FAILING) for node_id in sorted(hosts)]
-        finding = doctor.volume_finding(volume, each)
+        finding = doctor.volume_finding(volume, problem)
         yield from from_finding(name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=home)
     for node_id, symptom in context.symptoms.get(volume.meta.id, ()):
         if symptom.alert in (names.VOLUME_FILLING, names.VOLUME_READ_ONLY) and node_id == volume.node_id:

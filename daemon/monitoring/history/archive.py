@@ -101,7 +101,7 @@ class Archive:
         if self._summaries is None:
             self._summaries = {}
             with contextlib.suppress(OSError):
-                for path in sorted(self._folder.glob("summaries/*.sqlite"), key=lambda each: each.stat().st_mtime):
+                for path in sorted(self._folder.glob("summaries/*.sqlite"), key=lambda path: path.stat().st_mtime):
                     self._summaries[path.stem] = self._summary_of(path.stem)
         return self._summaries
 

@@ -100,7 +100,7 @@ class _Gathering:
         return (
             self._contributors
             | self.silent.keys()
-            | {replica for each in self._replicas.values() for _, replica in each}
+            | {replica for host_replicas in self._replicas.values() for _, replica in host_replicas}
         )
 
     async def ask(self, node_ids: Iterable[str]) -> None:
@@ -115,7 +115,9 @@ class _Gathering:
     def _absent(self) -> list[str]:
         """Returns the hosts that have a replicated summary and did not answer or were removed."""
         store = self._voter.store
-        return sorted(each for each in self._replicas if each in self.silent or store.get(objects.Node, each) is None)
+        return sorted(
+            node_id for node_id in self._replicas if node_id in self.silent or store.get(objects.Node, node_id) is None
+        )
 
     async def ask_replicas(self) -> None:
         async def one(node_id: str) -> None:
@@ -165,6 +167,6 @@ class _Gathering:
 
     def reply(self) -> history.ReadHistoryReply:
         reply = reply_of(self._question, self._lines, self._hosts)
-        reply.silent.extend(sorted(self.silent.values(), key=lambda each: each.node))
+        reply.silent.extend(sorted(self.silent.values(), key=lambda silent_host: silent_host.node))
         reply.truncated = self._truncated
         return reply

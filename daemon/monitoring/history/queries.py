@@ -169,7 +169,7 @@ def _targets(store: Store, request: history.ReadHistoryRequest) -> Iterator[tupl
                 by_app = owners()
                 app = (store.get(objects.App, target) or lookup.find_app(store, target)) if target else None
                 keys = [(tenant_of(app), app.meta.name)] if app is not None else by_app
-                yield from ((each, "") for key in keys for each in by_app.get(key, ()))
+                yield from ((owner_id, "") for key in keys for owner_id in by_app.get(key, ()))
             else:
                 yield _one_target(store, kind, target)
         except Refused as refusal:
@@ -193,10 +193,10 @@ def _owners_by_app(store: Store, kind: int) -> dict[tuple[str, str], list[_Targe
     owners: Iterable[objects.Service | objects.Volume] = store.table(objects.Volume).where(is_listed)
     if kind != history.HISTORY_KIND_VOLUME:
         routed = kind == history.HISTORY_KIND_ROUTE
-        owners = (each for each in store.table(objects.Service) if each.spec.HasField("http") or not routed)
+        owners = (service for service in store.table(objects.Service) if service.spec.HasField("http") or not routed)
     found: dict[tuple[str, str], list[_Target]] = {}
-    for each in owners:
-        found.setdefault((tenant_of(each), each.app), []).append(each)
+    for owner in owners:
+        found.setdefault((tenant_of(owner), owner.app), []).append(owner)
     return found
 
 

@@ -82,17 +82,17 @@ class Series:
         span = span_over(own.start, own.end, width)
         measured = self.measured << (own.start - span.start)
         if width > own.width:
-            each = width // own.width
-            ends = range(each - (own.start - span.start) // own.width, own.cells + each, each)
-            cells = [slice(max(end - each, 0), end) for end in ends]
+            ratio = width // own.width
+            ends = range(ratio - (own.start - span.start) // own.width, own.cells + ratio, ratio)
+            cells = [slice(max(end - ratio, 0), end) for end in ends]
             totals = [sum(self.totals[one]) for one in cells]
             peaks = [max(self.peaks[one]) for one in cells]
         else:
-            each = own.width // width
+            ratio = own.width // width
             (means, highest) = self.points()
             counts = _counts(measured, span)
-            totals = [means[index // each] * count if count else 0.0 for index, count in enumerate(counts)]
-            peaks = [highest[index // each] if count else 0.0 for index, count in enumerate(counts)]
+            totals = [means[index // ratio] * count if count else 0.0 for index, count in enumerate(counts)]
+            peaks = [highest[index // ratio] if count else 0.0 for index, count in enumerate(counts)]
         return Series(span, array("f", totals), array("f", peaks), measured)
 
     def add(self, other: Series) -> None:

@@ -155,7 +155,7 @@ class HistoryStore:
         coarse = self.layout.coarse
         database.execute("DELETE FROM journal")  # first: on a full disk, its pages are the only room
         whole = _put(database, self.layout.fine, self._period, self._open)
-        rolled = {key: {m: each.resampled(coarse.width) for m, each in line.items()} for key, line in whole.items()}
+        rolled = {key: {m: series.resampled(coarse.width) for m, series in line.items()} for key, line in whole.items()}
         _put(database, coarse, coarse.period(self._period.start), rolled)
 
     # ---- reading -------------------------------------------------------------------------------------
@@ -194,11 +194,11 @@ class HistoryStore:
             start = period.end
         rest.append((start, until))
         # Newest first, so that truncation drops the lines that ended long ago.
-        for period in sorted((each for each in periods if each.start < until), reverse=True):
+        for period in sorted((period for period in periods if period.start < until), reverse=True):
             lines = dict(self._stored(period, choice))
             for key, line in self._open.items() if period == self._period else ():
                 if choice.takes(key):
-                    newer = {m: each for m, each in line.items() if m in choice.metrics or not choice.metrics}
+                    newer = {m: series for m, series in line.items() if m in choice.metrics or not choice.metrics}
                     if key in lines:
                         overlay_line(lines[key], newer, period)
                     else:
@@ -298,7 +298,7 @@ def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Lin
 
 def _within(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
     for key, line in lines:
-        if cut := {metric: piece for metric, each in line.items() if (piece := each.cut(start, end)).measured}:
+        if cut := {metric: piece for metric, series in line.items() if (piece := series.cut(start, end)).measured}:
             yield key, cut
 
 

@@ -133,14 +133,14 @@ def _of_volumes(store: Store) -> Found:
 
 
 def _of_certificates(store: Store) -> Found:
-    for each in store.table(Certificate):
-        if not (each.issuer or each.own.secret):  # no route needs it, so it is not renewed
+    for certificate in store.table(Certificate):
+        if not (certificate.issuer or certificate.own.secret):  # no route needs it, so it is not renewed
             continue
-        owner = Owner(tenant_of(each))
-        labels = {"tenant": owner.tenant, "name": each.meta.name}
-        if each.issuer:
-            yield "cluster_certificate_failures", Sample(labels, each.failures, "", owner)
-        if end_unix_ms := (each if each.issuer else each.own).not_after_unix_ms:
+        owner = Owner(tenant_of(certificate))
+        labels = {"tenant": owner.tenant, "name": certificate.meta.name}
+        if certificate.issuer:
+            yield "cluster_certificate_failures", Sample(labels, certificate.failures, "", owner)
+        if end_unix_ms := (certificate if certificate.issuer else certificate.own).not_after_unix_ms:
             yield (
                 "cluster_certificate_expiry_timestamp_seconds",
                 Sample(labels, end_unix_ms / 1000, "", owner),

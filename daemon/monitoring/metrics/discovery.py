@@ -46,9 +46,11 @@ async def host_targets(store: Store, visible: Visible) -> list[Group]:
 async def service_targets(store: Store, visible: Visible, boundary: FaultBoundary = NO_BOUNDARY) -> list[Group]:
     """Returns targets for the running tasks, ready or not, of services with `x-fairway.metrics`."""
     groups: list[Group] = []
-    services = {each.meta.id: each for each in store.table(objects.Service) if each.spec.HasField("metrics")}
+    services = {
+        service.meta.id: service for service in store.table(objects.Service) if service.spec.HasField("metrics")
+    }
     boundary.keep_only(services)
-    shown = [each for each in services.values() if visible(Owner(tenant_of(each), each.app))]
+    shown = [service for service in services.values() if visible(Owner(tenant_of(service), service.app))]
     async for service, tasks in with_tasks(store, shown):
         groups += boundary.run(service.meta.id, _targets_of, store, service, tasks) or ()
     return groups

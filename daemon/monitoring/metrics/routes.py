@@ -30,17 +30,21 @@ def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, st
     """
     requests: list[Sample] = []
     durations: list[Sample] = []
-    for flow, each in sorted(counts.items()):
+    for flow, route_counts in sorted(counts.items()):
         service, route, caller = flow
         labels = {"service": service, "route": route, "caller": caller}
         owner = _owner(service)
         if caller != INGRESS and _owner(caller).tenant != owner.tenant:
             owner = Owner()  # it names two tenants
-        requests += [Sample({**labels, "status": name}, count, "", owner) for name, count in each.by_class.items()]
-        total = max(each.within_ms.values(), default=0)
-        buckets = {f"{bound / 1000:g}": count for bound, count in sorted(each.within_ms.items())} | {"+Inf": total}
+        requests += [
+            Sample({**labels, "status": name}, count, "", owner) for name, count in route_counts.by_class.items()
+        ]
+        total = max(route_counts.within_ms.values(), default=0)
+        buckets = {f"{bound / 1000:g}": count for bound, count in sorted(route_counts.within_ms.items())} | {
+            "+Inf": total
+        }
         durations += [Sample({**labels, "le": bound}, count, "_bucket", owner) for bound, count in buckets.items()]
-        durations += [Sample(labels, each.sum_ms / 1000, "_sum", owner), Sample(labels, total, "_count", owner)]
+        durations += [Sample(labels, route_counts.sum_ms / 1000, "_sum", owner), Sample(labels, total, "_count", owner)]
     own = []
     for (name, status), count in sorted(answered.items()):
         service, _, route = name.rpartition("/")

@@ -52,7 +52,7 @@ def check_scraper(store: Store, asked: CheckScraperRequest, now_unix_ms: int) ->
         rights = rights_of(store, PeerIdentity(PeerKind(asked.kind), asked.name), now_unix_ms)
     except Refused as refused:
         return CheckScraperReply(refusal=refused.message)
-    scopes = [CheckScraperReply.Scope(tenant=each.tenant, app=each.app) for each in rights.with_verb(Verb.VIEW)]
+    scopes = [CheckScraperReply.Scope(tenant=grant.tenant, app=grant.app) for grant in rights.with_verb(Verb.VIEW)]
     return CheckScraperReply(scopes=scopes, expires_unix_ms=rights.expires_unix_ms)
 
 
@@ -99,7 +99,7 @@ class Scrapers:
             raise Refused("this credential has expired; ask an admin for a new one", Kind.DENIED)
         if not reply.scopes:
             raise Refused("this account has no role; it needs to be a viewer", Kind.DENIED)
-        scopes = {(each.tenant, each.app) for each in reply.scopes}
+        scopes = {(scope.tenant, scope.app) for scope in reply.scopes}
         if ("", "") in scopes:
             return lambda _: True
         return lambda owner: owner in scopes or (owner.tenant, "") in scopes
@@ -138,7 +138,7 @@ class Scrapers:
         return reply
 
     async def _ask(self, asked: CheckScraperRequest) -> CheckScraperReply | None:
-        for voter in list({each.node_id: each for each in self._voters()}.values())[:VOTERS_ASKED_MAX]:
+        for voter in list({voter.node_id: voter for voter in self._voters()}.values())[:VOTERS_ASKED_MAX]:
             stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
             try:
                 return await call(stub.CheckScraper(asked, timeout=VOTER_S_MAX))  # type: ignore[arg-type]

@@ -179,5 +179,5 @@ def _header(request: h11.Request, name: bytes) -> str:
 
 
 def _takes_gzip(accepted: str) -> bool:
-    codings = (each.partition(";q=") for each in accepted.lower().replace(" ", "").split(","))
+    codings = (entry.partition(";q=") for entry in accepted.lower().replace(" ", "").split(","))
     return any(name == "gzip" and (not weight or weight.strip("0.")) for name, _, weight in codings)

@@ -80,8 +80,8 @@ class UsageMetrics:
             ("oom_kills", "Processes of a service that were killed on this host for lack of memory."),
         ):
             samples = [
-                Sample({"tenant": tenant, "app": app, "service": service}, getattr(each, name), "", Owner(tenant, app))
-                for (tenant, app, service), each in self._services.items()
+                Sample({"tenant": tenant, "app": app, "service": service}, getattr(usage, name), "", Owner(tenant, app))
+                for (tenant, app, service), usage in self._services.items()
             ]
             yield family(f"fairway_service_{name}_total", help, samples)
 
@@ -92,7 +92,9 @@ class UsageMetrics:
             self._totals(slot, now_s).restarts += count
         for slot, count in sample.oom_kills.items():
             self._totals(slot, now_s).oom_kills += count
-        self._services = {key: each for key, each in self._services.items() if now_s - each.seen_s < SERVICE_KEPT_S}
+        self._services = {
+            key: service for key, service in self._services.items() if now_s - service.seen_s < SERVICE_KEPT_S
+        }
 
     def _note_services(self, now_s: float) -> None:
         """Creates each service's counters at 0, since Prometheus would otherwise miss their first increase."""
@@ -108,8 +110,8 @@ class UsageMetrics:
 
 def task_families(tasks: Sequence[TaskSample]) -> Iterator[Family]:
     named = [
-        (each, {**each.slot._asdict(), "slot": str(each.slot.slot), "task": each.task_id}, Owner(*each.slot[:2]))
-        for each in tasks
+        (task, {**task.slot._asdict(), "slot": str(task.slot.slot), "task": task.task_id}, Owner(*task.slot[:2]))
+        for task in tasks
     ]
 
     def of_each(name: str, help: str, read: Callable[[TaskSample], float | None]) -> Family:
@@ -117,18 +119,22 @@ def task_families(tasks: Sequence[TaskSample]) -> Iterator[Family]:
         samples = [Sample(labels, value, "", owner) for labels, value, owner in found if value is not None]
         return family(f"fairway_task_{name}", help, samples)
 
-    yield of_each("start_time_seconds", "Unix time at which a task started.", lambda each: each.started_unix_ms / 1000)
+    yield of_each(
+        "start_time_seconds", "Unix time at which a task started.", lambda task_usage: task_usage.started_unix_ms / 1000
+    )
     for name, field, help in _TASK_METRICS:
         yield of_each(name, help, attrgetter(f"counters.{field}"))
-    yield of_each("cpu_limit_cores", "CPU limit of a task that has one.", lambda each: each.cpu_limit_cores or None)
+    yield of_each(
+        "cpu_limit_cores", "CPU limit of a task that has one.", lambda task_usage: task_usage.cpu_limit_cores or None
+    )
     yield of_each(
         "memory_limit_bytes",
         "Memory limit of a task that has one.",
-        lambda each: each.counters.memory_limit_bytes or None,
+        lambda task_usage: task_usage.counters.memory_limit_bytes or None,
     )
     for name, field, what in _INTERFACE_METRICS:
         yield of_each(f"network_{name}_total", f"{what} in a task's own network namespace.", _of_network(field))
-    stalls = [each for task, labels, owner in named for each in _stalls(task.counters.pressure, labels, owner)]
+    stalls = [sample for task, labels, owner in named for sample in _stalls(task.counters.pressure, labels, owner)]
     yield family("fairway_task_pressure_seconds_total", "Time for which a task waited for CPU, memory or I/O.", stalls)
 
 
@@ -161,10 +167,12 @@ def host_families(host: HostCounters) -> Iterator[Family]:
         "fairway_host_pressure_seconds_total", "Time for which processes waited for CPU, memory or I/O.", stalls
     )
     for name, field, what in _INTERFACE_METRICS:
-        samples = [Sample({"device": device}, getattr(each, field)) for device, each in host.interfaces.items()]
+        samples = [
+            Sample({"device": device}, getattr(interface, field)) for device, interface in host.interfaces.items()
+        ]
         yield family(f"fairway_host_network_{name}_total", f"{what} on an interface of the host.", samples)
     for name, field, help in _DEVICE_METRICS:
-        samples = [Sample({"device": device}, getattr(each, field)) for device, each in host.devices.items()]
+        samples = [Sample({"device": device}, getattr(counters, field)) for device, counters in host.devices.items()]
         yield family(f"fairway_host_disk_{name}", help, samples)
     counted = [disk for disk in host.disks if disk.inodes]
     for name, help, disks in (
@@ -173,11 +181,11 @@ def host_families(host: HostCounters) -> Iterator[Family]:
         ("inodes", "Inodes of a file system that has a fixed number of them.", counted),
         ("free_inodes", "Free inodes of a file system.", counted),
     ):
-        yield family(f"fairway_disk_{name}", help, [Sample({"path": each.path}, getattr(each, name)) for each in disks])
+        yield family(f"fairway_disk_{name}", help, [Sample({"path": disk.path}, getattr(disk, name)) for disk in disks])
 
 
 def volume_families(volumes: Sequence[VolumeSample]) -> Iterator[Family]:
-    counted = [each for each in volumes if each.inodes]
+    counted = [volume for volume in volumes if volume.inodes]
     for name, help, chosen in (
         ("used_bytes", "Space used in a mounted volume that has a size.", volumes),
         ("free_bytes", "Space left in a mounted volume that has a size.", volumes),
@@ -186,8 +194,11 @@ def volume_families(volumes: Sequence[VolumeSample]) -> Iterator[Family]:
     ):
         samples = [
             Sample(
-                volume_labels(each.tenant, each.app, each.name), getattr(each, name), "", Owner(each.tenant, each.app)
+                volume_labels(volume.tenant, volume.app, volume.name),
+                getattr(volume, name),
+                "",
+                Owner(volume.tenant, volume.app),
             )
-            for each in chosen
+            for volume in chosen
         ]
         yield family(f"fairway_volume_{name}", help, samples)

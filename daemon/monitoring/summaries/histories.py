@@ -57,7 +57,7 @@ async def newest_events(
     step = count + 1
     while looked_at < max(EXAMINED_MAX, 2 * count):
         events, start = await archive.read(wanted, start, step, newest_first=True)
-        found += [each async for each in Yielder(events) if may_see_event(store, access, each[1])]
+        found += [event async for event in Yielder(events) if may_see_event(store, access, event[1])]
         if len(found) > count:
             return found[:count], found[count - 1][0]
         if start is None:
@@ -120,7 +120,9 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
         record = store.get(AuditRecord, identifier)
         if record is None or (query.problems and record.outcome == record.OUTCOME_ALLOWED):
             continue
-        if query.id not in ("", *(each.id for each in record.objects)) or not is_shown(store, access, request, record):
+        if query.id not in ("", *(subject.id for subject in record.objects)) or not is_shown(
+            store, access, request, record
+        ):
             continue
         if not terms or contains_terms(terms, record_line(record)):
             page.rows.append(_audit_row(key, record))
@@ -140,7 +142,7 @@ def _records_after(index: AuditIndex, after: str) -> Iterator[tuple[str, str]]:
         entry = entries[position]
         together.append((f"{_NUMBER_MAX - entry.revision:015x} {entry.id}", entry.id))
         if not position or entries[position - 1].revision != entry.revision:
-            yield from (each for each in sorted(together) if each[0] > after)
+            yield from (row for row in sorted(together) if row[0] > after)
             together = []
 
 

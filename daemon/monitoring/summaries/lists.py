@@ -75,7 +75,7 @@ class ListBuilder:
         page = SummaryPage(total=total)
         limit = limit_of(query)
         after = query.after
-        first = heapq.nsmallest(limit + 1, (each for each in matches if each[0] > after), key=lambda each: each[0])
+        first = heapq.nsmallest(limit + 1, (match for match in matches if match[0] > after), key=lambda row: row[0])
         async for key, make_row in Yielder(first[:limit]):
             page.rows.append(make_row())
             page.rows[-1].key = key
@@ -87,7 +87,7 @@ class ListBuilder:
     def _named(self, kind: type[Any], query: Query) -> list[Any]:
         table = self.store.table(kind)
         found = filter(None, [table.get(query.id)]) if query.id else table
-        return [each for each in found if query.app in ("", app_of(each))]
+        return [stored for stored in found if query.app in ("", app_of(stored))]
 
     def _node_id(self, query: Query) -> str:
         return lookup.find_node(self.store, query.node).meta.id if query.node else ""
@@ -227,9 +227,9 @@ class ListBuilder:
             fairway_version=node.description.fairway_version,
             task_count=len(reserved),
             cpu_millis=node.description.cpu_millis,
-            cpu_reserved_millis=sum(each.cpu_reserved_millis for each in reserved),
+            cpu_reserved_millis=sum(resources.cpu_reserved_millis for resources in reserved),
             memory_bytes=node.description.memory_bytes,
-            memory_reserved_bytes=sum(each.memory_reserved_bytes for each in reserved),
+            memory_reserved_bytes=sum(resources.memory_reserved_bytes for resources in reserved),
             machine_cpu_millis=node.description.machine_cpu_millis,
             machine_memory_bytes=node.description.machine_memory_bytes,
         )
@@ -249,7 +249,7 @@ class ListBuilder:
         )
         parts = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
         found = filter(None, map(self.problems.worst, parts))
-        worst = min(found, key=lambda each: (-each.state, each.subject.meta.name), default=None)
+        worst = min(found, key=lambda problem: (-problem.state, problem.subject.meta.name), default=None)
         problem = f"{worst.subject.meta.name}: {worst.one_line_reason}" if worst else ""
         if (release := current_release(self.store, app)).state == release.STATE_FAILED and worst:
             problem = f"release {release.number} has failed; {problem}"

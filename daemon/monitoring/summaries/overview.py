@@ -31,9 +31,9 @@ async def overview_of(lists: ListBuilder) -> Overview:
         counts.tasks_ready += 0 if is_job(service.spec) else tally.ready
     counts.apps, counts.services = len(store.table(objects.App)), len(lists.services)
     counts.volumes = len(store.table(objects.Volume).where(is_listed))
-    found = sorted([each async for each in Yielder(lists.problems.of_overview())], key=_urgency)
-    first = [each for each in found if isinstance(each.subject, objects.Node)]
-    rest = [each for each in found if not isinstance(each.subject, objects.Node)]
+    found = sorted([problem async for problem in Yielder(lists.problems.of_overview())], key=_urgency)
+    first = [problem for problem in found if isinstance(problem.subject, objects.Node)]
+    rest = [problem for problem in found if not isinstance(problem.subject, objects.Node)]
     overview.problem_count = len(found)
     shown = [*first[: max(NODE_PROBLEMS_MAX, PROBLEMS_MAX - len(rest))], *rest][:PROBLEMS_MAX]
     overview.problems.extend(map(lists.problems.entry, shown))

@@ -34,8 +34,8 @@ class RowProblems:
         self._visible = VisibleProblems(store, health)
 
     def state(self, subjects: Iterable[Any]) -> HealthState.ValueType:
-        found = (each for subject in subjects for each in self._health.of(subject.meta.id))
-        return max((each.state for each in found), default=HEALTH_STATE_HEALTHY)
+        found = (problem for subject in subjects for problem in self._health.of(subject.meta.id))
+        return max((problem.state for problem in found), default=HEALTH_STATE_HEALTHY)
 
     def worst(self, subject: Any) -> Problem | None:
         """Returns the subject's worst visible problem.
@@ -48,7 +48,7 @@ class RowProblems:
         """Yields the worst problem of each host, service and volume, and those of other objects that have no cause."""
         for subject_id, (first, *_) in self._health.by_subject.items():
             if not isinstance(first.subject, _WITH_ROWS):
-                yield from (each for each in self._visible.of(subject_id) if not self._has_cause(each))
+                yield from (problem for problem in self._visible.of(subject_id) if not self._has_cause(problem))
             elif self._store.get(type(first.subject), subject_id) and (worst := self.worst(first.subject)):
                 yield worst
 

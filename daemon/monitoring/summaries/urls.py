@@ -30,7 +30,9 @@ class Urls:
     def of(self, services: Iterable[objects.Service]) -> list[ServiceUrl]:
         """Returns routes that lead to tasks, then published ports, then routes that the proxy answers itself."""
         found: dict[str, tuple[int, str]] = {}
-        for service in sorted((each for each in services if not is_leaving(each)), key=lambda each: each.meta.name):
+        for service in sorted(
+            (service for service in services if not is_leaving(service)), key=lambda service: service.meta.name
+        ):
             for rank, url in (*self._of_routes(service), *((1, url) for url in self._of_ports(service))):
                 found.setdefault(url, (rank, service.meta.name))
         first = sorted(found, key=lambda url: found[url][0])[:URLS_MAX]
@@ -53,7 +55,7 @@ class Urls:
         """
         routes = service.spec.http.routes
         secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
-        for route in (each for each in routes if not each.path_pattern):
+        for route in (route for route in routes if not route.path_pattern):
             path = (route.exact_path or route.path).removeprefix("/")
             for host in filter(None, route.hosts or [_bracketed(self._any_address)]):
                 if route.HasField("tcp"):
@@ -65,7 +67,7 @@ class Urls:
 
     def _of_ports(self, service: objects.Service) -> Iterator[str]:
         spec = service.spec
-        for port in (each for each in spec.ports if each.published):
+        for port in (port for port in spec.ports if port.published):
             scheme = port.protocol
             if scheme == "tcp":
                 scheme = _SCHEME_BY_USUAL_PORT.get(port.target, "http" if port.target == spec.http.port else scheme)
@@ -81,7 +83,7 @@ class Urls:
         if port.mode != objects.PortSpec.MODE_HOST:
             return self._any_address
         tasks = filter(serving, self._store.table(objects.Task).by("service", service.meta.id))
-        task = min(tasks, key=lambda each: each.slot, default=None)
+        task = min(tasks, key=lambda task: task.slot, default=None)
         return _address(self._store.get(objects.Node, task.node_id)) if task is not None else ""
 
 

@@ -30,7 +30,7 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
         removing=volume.removing,
         backup_target=volume.backup.target,
         backup_unix_ms=volume.backup_status.good.snapshot.unix_ms,
-        services=sorted(each.meta.name for each in services if _mounts(each, volume)),
+        services=sorted(service.meta.name for service in services if _mounts(service, volume)),
         can_grow=DriverCapability.GROW in able,
         can_snapshot=DriverCapability.SNAPSHOT in able,
     )

@@ -77,16 +77,18 @@ class AlertSender:
         context = self._context
         tried = set[str]()
         failures = list[DeliveryResult]()
-        while len(failures) < REFUSALS_MAX and not any(each.again for each in failures):
+        while len(failures) < REFUSALS_MAX and not any(failure.again for failure in failures):
             try:
                 store = await context.current_store()  # a leader that was replaced must not send it too
             except Refused as refused:
                 return DeliveryResult(refused.message, again=True)
             waiting = due(store, webhook, clock.unix_ms(), repeat).messages
-            message = next((each for each in waiting if not tried.issuperset(one.meta.id for one in each.alerts)), None)
+            message = next(
+                (message for message in waiting if not tried.issuperset(one.meta.id for one in message.alerts)), None
+            )
             if message is None:
                 break
-            tried.update(each.meta.id for each in message.alerts)
+            tried.update(alert.meta.id for alert in message.alerts)
             answer = await deliver(context, webhook, message)
             if answer.taken:
                 await self._mark(webhook, message)
@@ -109,7 +111,7 @@ class AlertSender:
         """Waits after a failure. A new alert ends the wait, but not before the receiver's Retry-After has passed."""
 
         def notices() -> set[str]:
-            return {each.meta.id for each in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
+            return {notice.meta.id for notice in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
 
         known = notices()
         with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.again else REFUSED_WAITS_S, failures)):

@@ -66,7 +66,7 @@ def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]
     for notice in store.table(Notice):
         if not _is_needed(store, notice, now_unix_ms):
             yield notice, False
-    firing = [each for each in store.table(Alert) if each.state == Alert.STATE_FIRING]
+    firing = [alert for alert in store.table(Alert) if alert.state == Alert.STATE_FIRING]
     for webhook in filter(gets_alerts, store.table(Webhook)):
         for alert in firing:
             if _lacks_notice(store, webhook, alert):
@@ -129,17 +129,19 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
     waits_ms = []
     for members in groups.values():
         alerts = sort_alerts(alert for _, alert in members)
-        firing = [each for each in alerts if each.state == Alert.STATE_FIRING]
-        if not repeat and not any(_has_changed(*each) for each in members):
+        firing = [alert for alert in alerts if alert.state == Alert.STATE_FIRING]
+        if not repeat and not any(_has_changed(*member) for member in members):
             continue
         quiet_ms = now_unix_ms - max(notice.sent_unix_ms for notice, _ in members)
         if firing and 0 <= quiet_ms < GROUP_INTERVAL_MS and webhook.type != Webhook.TYPE_ALERTMANAGER:
             waits_ms.append(GROUP_INTERVAL_MS - quiet_ms)
             continue
-        affected = sort_alerts(each for cause in firing for each in explained[cause.meta.id])
+        affected = sort_alerts(alert for cause in firing for alert in explained[cause.meta.id])
         milder = [sent.alert for sent, alert in members if sent.sent_unix_ms and sent.alert.severity < alert.severity]
         messages.append(Message(firing, alerts[len(firing) :], affected, milder))
-    messages.sort(key=lambda each: (not each.firing, each.severity, each.alerts[0].since_unix_ms, each.group))
+    messages.sort(
+        key=lambda message: (not message.firing, message.severity, message.alerts[0].since_unix_ms, message.group)
+    )
     return DueMessages(_bundled(webhook, messages), min(waits_ms, default=None))
 
 
@@ -150,7 +152,7 @@ def _has_changed(notice: Notice, alert: Alert) -> bool:
 def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
     if webhook.type == Webhook.TYPE_ALERTMANAGER:
         size = ALERTMANAGER_GROUPS_MAX
-        messages = sorted(messages, key=lambda each: bool(each.firing))
+        messages = sorted(messages, key=lambda message: bool(message.firing))
     elif webhook.type in _FOR_PROGRAMS or len(messages) <= SEPARATE_MESSAGES_MAX:
         return messages
     else:
@@ -160,10 +162,10 @@ def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]
 
 def _joined(messages: Sequence[Message]) -> Message:
     return Message(
-        [alert for each in messages for alert in each.firing],
-        [alert for each in messages for alert in each.resolved],
-        [alert for each in messages for alert in each.affected],
-        [alert for each in messages for alert in each.superseded],
+        [alert for message in messages for alert in message.firing],
+        [alert for message in messages for alert in message.resolved],
+        [alert for message in messages for alert in message.affected],
+        [alert for message in messages for alert in message.superseded],
     )
 
 
@@ -201,8 +203,8 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
 
 def _concerning(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
     of_apps = webhook.confined or webhook.only_app
-    found = (each for each in alerts if wants(webhook, each) and (of_apps or not each.app))
-    return sorted(found, key=lambda each: (each.since_unix_ms, each.meta.id))
+    found = (alert for alert in alerts if wants(webhook, alert) and (of_apps or not alert.app))
+    return sorted(found, key=lambda alert: (alert.since_unix_ms, alert.meta.id))
 
 
 def _owner(webhook: Webhook) -> tuple[str, str]:

@@ -51,7 +51,7 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
     store = context.store
     url = opened["sealed_url"].decode()
     password = opened["sealed_password"]
-    cluster = next((each.meta.name for each in store.table(objects.Cluster)), "")
+    cluster = next((cluster.meta.name for cluster in store.table(objects.Cluster)), "")
     template, headers = (opened[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
     envelope = Envelope(webhook, url, cluster, clock.unix_ms(), template, headers_in(headers))
     addresses: list[str] = []
@@ -135,6 +135,6 @@ def webhook_loop(
     return Loop(
         name,
         POLL_INTERVAL_S,
-        lambda: for_each(store, Webhook, lambda each: serve(each.meta.id), wakes=wakes, chosen=chosen),
+        lambda: for_each(store, Webhook, lambda webhook: serve(webhook.meta.id), wakes=wakes, chosen=chosen),
         wakes,
     )

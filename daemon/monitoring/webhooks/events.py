@@ -53,7 +53,7 @@ def wants(webhook: Webhook, event: objects.Event) -> bool:
 def wants_record(webhook: Webhook, record: AuditRecord) -> bool:
     if webhook.confined and record.meta.tenant != tenant_of(webhook):
         return False
-    return webhook.only_app in ("", record.app, *(each.app for each in record.objects))
+    return webhook.only_app in ("", record.app, *(subject.app for subject in record.objects))
 
 
 class WebhookSender:
@@ -112,7 +112,9 @@ class AuditSender:
         self._index = index
 
     def loop(self) -> Loop:
-        return webhook_loop("audit webhooks", self._context.store, lambda each: AUDIT in each.events, self._send_all)
+        return webhook_loop(
+            "audit webhooks", self._context.store, lambda webhook: AUDIT in webhook.events, self._send_all
+        )
 
     async def _send_all(self, webhook_id: str) -> None:
         context = self._context

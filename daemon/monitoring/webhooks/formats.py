@@ -104,7 +104,7 @@ def _as_json(url: str, body: object) -> Request:
 
 def _json(message: Message, envelope: Envelope) -> Request:
     """Builds the JSON request. Chat services show `text`. The time is in the body so that the signature covers it."""
-    names = [each.name for each in objects.Event.DESCRIPTOR.fields]
+    names = [field.name for field in objects.Event.DESCRIPTOR.fields]
     body: dict[str, Any] = {
         "text": "\n".join(map(_plain, message.lines())),
         "cluster": envelope.cluster,
@@ -181,8 +181,8 @@ def _alertmanager(message: Message, envelope: Envelope) -> Request:
     """Builds the Alertmanager request. Resolved alerts come first, since a recurring problem has the same labels."""
     url = urlsplit(envelope.url)
     path = url.path.rstrip("/").removesuffix("/api/v2/alerts") + "/api/v2/alerts"
-    alerts = [_for_alertmanager(each, envelope, firing=False) for each in (*message.resolved, *message.superseded)]
-    alerts += [_for_alertmanager(each, envelope, firing=True) for each in message.firing]
+    alerts = [_for_alertmanager(alert, envelope, firing=False) for alert in (*message.resolved, *message.superseded)]
+    alerts += [_for_alertmanager(alert, envelope, firing=True) for alert in message.firing]
     return _as_json(url._replace(path=path).geturl(), alerts)
 
 

@@ -24,7 +24,7 @@ class Heartbeats:
 
     def loop(self) -> Loop:
         store = self._context.store
-        return webhook_loop("heartbeats", store, lambda each: each.type == Webhook.TYPE_HEARTBEAT, self._serve)
+        return webhook_loop("heartbeats", store, lambda webhook: webhook.type == Webhook.TYPE_HEARTBEAT, self._serve)
 
     async def _serve(self, webhook_id: str) -> None:
         while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:

@@ -183,8 +183,8 @@ def _log_in(session: _Session, server: Server) -> str:
 
 def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
     _expect(f"the sender {mail.sender}", session.mail(mail.sender), 250)
-    replies = {each: session.rcpt(each) for each in mail.recipients}
-    declined = {each: reply for each, reply in replies.items() if reply[0] not in (250, 251)}
+    replies = {recipient: session.rcpt(recipient) for recipient in mail.recipients}
+    declined = {recipient: reply for recipient, reply in replies.items() if reply[0] not in (250, 251)}
     if len(declined) == len(replies):
         raise _Declined("all recipients", min(declined.values()))
     code, said = _expect("the message", session.data(mail.encoded()), 250)

@@ -53,8 +53,8 @@ class Message:
     @property
     def severity(self) -> str:
         if self.alerts:
-            return severity_of(max(self.firing or self.resolved, key=lambda each: each.severity))
-        return "warning" if any(each.warning for each in self.events) else "info"
+            return severity_of(max(self.firing or self.resolved, key=lambda alert: alert.severity))
+        return "warning" if any(event.warning for event in self.events) else "info"
 
     @property
     def group(self) -> str:
@@ -64,8 +64,8 @@ class Message:
 
     def id(self, webhook_id: str) -> str:
         """Returns an id that is the same whichever leader sends the message."""
-        parts = sorted(f"{each.meta.id} {each.state} {each.severity}" for each in self.alerts)
-        parts += [f"{each.revision} {each.subject_id} {each.action}" for each in self.events]
+        parts = sorted(f"{alert.meta.id} {alert.state} {alert.severity}" for alert in self.alerts)
+        parts += [f"{event.revision} {event.subject_id} {event.action}" for event in self.events]
         return hashlib.sha256("\n".join([webhook_id, *parts]).encode()).hexdigest()[:32]
 
     def title(self, cluster: str) -> str:
@@ -73,7 +73,7 @@ class Message:
             first, *others = self.firing or self.resolved
             text = f"[{(self.severity if self.firing else RESOLVED).upper()}] {name_of(first)}"
             text += f" and {len(others)} more" if others else ""
-            text += ", by removal" if all(each.subject_removed for each in self.alerts) else ""
+            text += ", by removal" if all(alert.subject_removed for alert in self.alerts) else ""
         else:
             text = event_line(self.events[0]) if len(self.events) == 1 else plural(len(self.events), EVENT)
         return one_line(text, TITLE_CHARACTERS_MAX) + (f" ({one_line(cluster, 63)})" if cluster else "")
@@ -90,7 +90,7 @@ class Message:
         if names := list(dict.fromkeys(map(subject_of, self.affected))):
             more = len(names) - AFFECTED_NAMES_MAX
             yield f"Affected: {', '.join(names[:AFFECTED_NAMES_MAX])}" + (f" and {more} more" if more > 0 else "")
-        yield from (f"What to do: {each.advice}" for each in self.firing[:1] if each.advice)
+        yield from (f"What to do: {alert.advice}" for alert in self.firing[:1] if alert.advice)
         yield from map(event_line, self.events)
         yield from map(record_line, self.records)
 
@@ -122,12 +122,12 @@ def text_of(message: Message, style: Style, title: str = "") -> str:
             return "\n".join([*kept, _LEFT_OUT.format(len(lines) - len(kept))])
         kept.append(escaped)
     fence = [style.fence] if style.fence else []
-    for alert in [each for each in message.firing if each.log_lines][:WITH_LOGS_MAX]:
+    for alert in [alert for alert in message.firing if alert.log_lines][:WITH_LOGS_MAX]:
         heading = style.escape(one_line(f"Last log lines of {alert.task or alert.subject}:"))
         if fits("\n".join(["", heading, *fence, *fence])):
             escape = style.escape_log or style.escape
             indent = "" if fence else "| "  # so that none passes for a line of Fairway
-            log = list(filter(fits, (indent + escape(one_line(each)) for each in reversed(alert.log_lines))))
+            log = list(filter(fits, (indent + escape(one_line(line)) for line in reversed(alert.log_lines))))
             kept += ["", heading, *fence, *reversed(log), *fence] if log else []
     return "\n".join(kept)
 

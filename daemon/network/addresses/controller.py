@@ -59,15 +59,17 @@ class AddressController:
                 running.remove(one)
 
         async def wake_all() -> None:
-            for each in running:
-                each.changed.set()
+            for worker in running:
+                worker.changed.set()
 
         await for_each(self._voter.store, ClusterAddress, run, wakes=_is_relevant, on_change=wake_all)
 
 
 def _is_relevant(batch: ChangeBatch) -> bool:
     tables = ("addresses", "nodes", "regions", "clusters")
-    return batch.resync or any(each.table in tables or each.id.startswith(FLOATING_PREFIX) for each in batch.changes)
+    return batch.resync or any(
+        change.table in tables or change.id.startswith(FLOATING_PREFIX) for change in batch.changes
+    )
 
 
 class _AddressWorker:
@@ -129,12 +131,14 @@ class _AddressWorker:
         status = self._status
         regions = self._regions
         chosen = self._hosts.choose(store, address, trio.current_time())
-        self._set_hosts([store.table(objects.Node).by_id()[each] for each in chosen])
-        status.addresses[:] = of_family((each for found in chosen.values() for each in found), address)
+        self._set_hosts([store.table(objects.Node).by_id()[node_id] for node_id in chosen])
+        status.addresses[:] = of_family((address for found in chosen.values() for address in found), address)
         if address.all_regions:
             regions.follow(store.table(Region), self._is_heard)
             status.dark_regions[:], status.passive_regions[:] = regions.dark, regions.passive
-            status.awaited_regions[:] = [each for each in regions.awaited if each in regions.silent]
+            status.awaited_regions[:] = [
+                region_name for region_name in regions.awaited if region_name in regions.silent
+            ]
             if regions.needs_heartbeat:
                 self._heartbeat_needed.set()
             else:
@@ -201,7 +205,7 @@ class _AddressWorker:
                 regions.leave_out(name)
 
     async def _get_txt_records(self, name: str) -> list[str]:
-        return [each.strip('"') for each in (await self._hook(["get-txt", name], READ_HOOK_S_MAX)).split()]
+        return [text.strip('"') for text in (await self._hook(["get-txt", name], READ_HOOK_S_MAX)).split()]
 
     async def _hook(self, arguments: Sequence[str], seconds_max: float) -> str:
         address = self._address

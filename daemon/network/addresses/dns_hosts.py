@@ -32,7 +32,7 @@ class HostSelector:
 
     @property
     def wake_at_s(self) -> float:
-        return min((each for each in self._return_s.values() if each is not None), default=float("inf"))
+        return min((seconds for seconds in self._return_s.values() if seconds is not None), default=float("inf"))
 
     def choose(self, store: Store, address: ClusterAddress, now_s: float) -> dict[str, list[str]]:
         """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
@@ -48,7 +48,7 @@ class HostSelector:
         ]
         chosen: dict[str, list[str]] = {}
         for nodes in tiers:
-            for node in sorted(nodes, key=lambda each: (not each.voter, each.meta.id not in listed, each.meta.name)):
+            for node in sorted(nodes, key=lambda node: (not node.voter, node.meta.id not in listed, node.meta.name)):
                 if len(chosen) == HOSTS_MAX:
                     break
                 if found := of_family(addresses_of(store, node), address):
@@ -84,18 +84,18 @@ def addresses_of(store: Store, node: objects.Node) -> list[str]:
     if not (main := address_from(None, node, is_stretched(cluster_of(store)))):
         return []
     leases = store.table(objects.Lease)
-    own = [each for each in node.description.addresses if lease_id(FLOATING_PREFIX + each) not in leases]
+    own = [address for address in node.description.addresses if lease_id(FLOATING_PREFIX + address) not in leases]
     best: dict[int, str] = {}
-    for each in (*(each for each in usable_addresses([main, *own]) if not is_private(each)), main):
-        best.setdefault(ip_address(each).version, each)
+    for address in (*(address for address in usable_addresses([main, *own]) if not is_private(address)), main):
+        best.setdefault(ip_address(address).version, address)
     return list(best.values())
 
 
 def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
     """Returns the addresses in the IP family of `address`, sorted and deduplicated."""
     versions = {ClusterAddress.FAMILY_IPV4: (4,), ClusterAddress.FAMILY_IPV6: (6,)}.get(address.family, (4, 6))
-    found = {each for each in map(ip_address, addresses) if each.version in versions}
-    return [str(each) for each in sorted(found, key=lambda each: (each.version, each))]
+    found = {ip for ip in map(ip_address, addresses) if ip.version in versions}
+    return [str(ip) for ip in sorted(found, key=lambda ip: (ip.version, ip))]
 
 
 def _takes_traffic(node: objects.Node) -> bool:

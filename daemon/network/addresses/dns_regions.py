@@ -65,7 +65,7 @@ class OtherRegions:
         self.silent = []
         self.passive = []
         self.needs_heartbeat = False
-        for region in sorted(regions, key=lambda each: each.meta.name):
+        for region in sorted(regions, key=lambda region: region.meta.name):
             name = region.meta.name
             report = region.report
             if region.state == Region.STATE_SILENT:
@@ -73,7 +73,7 @@ class OtherRegions:
                 self.silent.append(name)
                 self.needs_heartbeat = True
             elif region.state == Region.STATE_ANSWERING:
-                told = next((each.addresses for each in report.names if each.dns_name == self._dns_name), None)
+                told = next((name.addresses for name in report.names if name.dns_name == self._dns_name), None)
                 addresses = _checked(report.ingress_addresses[:HOSTS_MAX] if told is None else told)
                 self._peers[name] = _Peer(addresses if is_heard(region.meta.id) else None)
                 self.passive += [name] * (told is None)

@@ -28,9 +28,9 @@ class AcceptedRoutes:
 
     def add(self, digests: Iterable[bytes]) -> None:
         with self._lock:
-            for each in digests:
-                self._digests[each] = None
-                self._digests.move_to_end(each)
+            for digest in digests:
+                self._digests[digest] = None
+                self._digests.move_to_end(digest)
             while len(self._digests) > ROUTES_MAX:
                 self._digests.popitem(last=False)
 
@@ -45,7 +45,7 @@ def digests_of(
     files = {name: _digest(content) for name, content in contents.items()}
 
     def with_files(http: Http) -> bytes:
-        used = (files.get(each.file_id, b"") for each in proxy_files(http))
+        used = (files.get(file.file_id, b"") for file in proxy_files(http))
         return _digest(http.SerializeToString(deterministic=True), *used)
 
     around = _digest(
@@ -67,4 +67,4 @@ def digests_of(
 
 
 def _digest(*parts: bytes) -> bytes:
-    return hashlib.sha256(b"".join(len(each).to_bytes(8) + each for each in parts)).digest()
+    return hashlib.sha256(b"".join(len(part).to_bytes(8) + part for part in parts)).digest()

@@ -137,7 +137,7 @@ class ProxyAgent:
         with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
             while self._desired.calls_other_regions(task):
                 planned = any(
-                    task.address in each.sources for each in (self._applied.crossings if self._applied else ())
+                    task.address in crossing.sources for crossing in (self._applied.crossings if self._applied else ())
                 )
                 if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
                     return
@@ -147,11 +147,11 @@ class ProxyAgent:
     async def _wait_for_leader(self) -> None:
         """Waits for a current view, or for a running proxy to exit: then the saved view is better than none."""
         envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
-        ran = [each.runs() for each in envoys]
+        ran = [envoy.runs() for envoy in envoys]
         # A proxy that runs is newer than the view that was saved.
         with trio.move_on_after(math.inf if any(ran) else LEADER_WAIT_S_MAX):
             while (
-                not (self._view.complete or self._view.corrects_endpoints) and [each.runs() for each in envoys] == ran
+                not (self._view.complete or self._view.corrects_endpoints) and [envoy.runs() for envoy in envoys] == ran
             ):
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await self._wake.wait()
@@ -276,7 +276,9 @@ class ProxyAgent:
 
 
 def _serves_kept_tasks(desired: DesiredProxy) -> bool:
-    return any(each.kept and each.zone == desired.zone for of_one in desired.endpoints.values() for each in of_one)
+    return any(
+        endpoint.kept and endpoint.zone == desired.zone for of_one in desired.endpoints.values() for endpoint in of_one
+    )
 
 
 def remove_proxy(settings: ProxySettings) -> None:

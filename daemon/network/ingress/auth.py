@@ -62,7 +62,7 @@ def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dic
         for route in _routes_of(service)
         if route.jwt_auth.url and (tenant_of(service), service.app) != without
     ]
-    return dict(sorted(found, key=lambda each: -(each[1].refresh_ms or REFRESH_MS)))
+    return dict(sorted(found, key=lambda item: -(item[1].refresh_ms or REFRESH_MS)))
 
 
 def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
@@ -99,7 +99,7 @@ def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_ou
 
 def plan_unused(draft: Draft) -> None:
     wanted = wanted_key_sets(draft.store)
-    for each in [each for each in draft.store.table(KeySet) if (each.meta.tenant, each.meta.name) not in wanted][
-        :CHANGES_MAX
-    ]:
-        draft.delete(each)
+    for key_set in [
+        key_set for key_set in draft.store.table(KeySet) if (key_set.meta.tenant, key_set.meta.name) not in wanted
+    ][:CHANGES_MAX]:
+        draft.delete(key_set)

@@ -34,7 +34,7 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
             )
             view.backends.extend(_backends(store, entry))
             view.route.ClearField("hosts")
-            if any(each.weight and not each.addresses for each in view.backends):
+            if any(backend.weight and not backend.addresses for backend in view.backends):
                 view.problem = "no ready task"
             if passes_through(entry.route):
                 view.tls = "passthrough"
@@ -65,17 +65,21 @@ def is_served_by_others(store: Store, host: str) -> bool:
 
 
 def _table(store: Store) -> dict[str, list[Entry]]:
-    routed = (frontend_of(store, each) for each in store.table(objects.Service) if as_published(each).spec.http.routes)
+    routed = (
+        frontend_of(store, service)
+        for service in store.table(objects.Service)
+        if as_published(service).spec.http.routes
+    )
     clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the page belongs to no tenant
-    return route_table([*filter(None, routed), *(each for one in clusters for each in page_frontends(one))])
+    return route_table([*filter(None, routed), *(frontend for one in clusters for frontend in page_frontends(one))])
 
 
 def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
     route = entry.route
     found = []
     if entry.service.service_id == WEB_PAGE:
-        up = page_endpoints(each for each in store.table(objects.Node) if each.state != objects.NODE_STATE_DOWN)
-        addresses = [f"{each.address}:{entry.service.http.port}" for each in up]
+        up = page_endpoints(node for node in store.table(objects.Node) if node.state != objects.NODE_STATE_DOWN)
+        addresses = [f"{endpoint.address}:{entry.service.http.port}" for endpoint in up]
         return [http.BackendView(service=entry.service.service, weight=1, addresses=addresses)]
     own = http.RouteBackend(service=entry.service.service, port=route.port, weight=1)
     for backend in (route.backends or [own]) if forwards(route) else ():
@@ -86,5 +90,7 @@ def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
         if service is not None:
             endpoints = (endpoint_of(store, task) for task in store.table(objects.Task).by("service", service.meta.id))
             port = backend.port or service.spec.http.port
-            found[-1].addresses.extend(sorted(f"{each.address}:{port}" for each in endpoints if each and each.ready))
+            found[-1].addresses.extend(
+                sorted(f"{endpoint.address}:{port}" for endpoint in endpoints if endpoint and endpoint.ready)
+            )
     return found

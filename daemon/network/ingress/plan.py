@@ -64,16 +64,16 @@ class ProxyView:
             return None
         certificates = {item.certificate.meta.name: item.certificate for _, item in view.items_of("certificate")}
         asked = [
-            (host, each.key_authorization)
-            for host, each in certificates.items()
-            if each.key_authorization and each.challenge == CHALLENGE_KIND_TLS_ALPN
+            (host, certificate.key_authorization)
+            for host, certificate in certificates.items()
+            if certificate.key_authorization and certificate.challenge == CHALLENGE_KIND_TLS_ALPN
         ]
         self._proofs = {
-            each: pem
-            for each in asked
+            secret: pem
+            for secret in asked
             if (
-                pem := self._proofs.get(each)
-                or self._of_proofs.run(certificates[each[0]].meta.id, challenge_certificate, *each)
+                pem := self._proofs.get(secret)
+                or self._of_proofs.run(certificates[secret[0]].meta.id, challenge_certificate, *secret)
             )
         }
         self._of_proofs.end_round()
@@ -84,7 +84,7 @@ class ProxyView:
             serves_ingress=serves_ingress(node),
             certificates=certificates,
             challenges={host: pem for (host, _), pem in self._proofs.items()},
-            faults=sorted((item.fault for _, item in view.items_of("fault")), key=lambda each: each.meta.name),
+            faults=sorted((item.fault for _, item in view.items_of("fault")), key=lambda fault: fault.meta.name),
             cluster_id=cluster.meta.id,
             ca_pem=bundle_of(cluster).decode(),
             zone=node.meta.labels.get(ZONE_LABEL, ""),
@@ -107,12 +107,12 @@ class ProxyView:
         """Returns whether calls of a task on this host may go to another region."""
         self._http.follow(self._view)
         self._calls.follow(self._view, self._http.services)
-        return any(task.address in each.sources for each in self._calls.crossings)
+        return any(task.address in crossing.sources for crossing in self._calls.crossings)
 
     def _counting_hosts(self) -> list[str]:
         if self._counters[0] != (version := self._view.version("node")):
-            hosts = sorted((each.network for each in self._view.nodes if each.network.block), key=lambda e: e.ordinal)
-            self._counters = version, [each.tunnel_address for each in hosts[:COUNTERS_MAX]]
+            hosts = sorted((node.network for node in self._view.nodes if node.network.block), key=lambda e: e.ordinal)
+            self._counters = version, [host.tunnel_address for host in hosts[:COUNTERS_MAX]]
         return self._counters[1]
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
@@ -122,7 +122,7 @@ class ProxyView:
         state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
         if local and state != self._reach[0]:
             self._verdicts.follow(view)
-            members = {each.service_id: each for each in self._http.services if each.http.HasField("mesh")}
+            members = {service.service_id: service for service in self._http.services if service.http.HasField("mesh")}
             pairs = {pair for own in local for other in members for pair in ((own, other), (other, own))}
             allowed = frozenset(
                 (caller, target)

@@ -54,14 +54,16 @@ def sample_services(tenant: str, app: str, specs: Mapping[str, ServiceSpec]) -> 
 def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) -> DesiredProxy:
     """Returns the sample host's desired proxy state. `contents` has the files of the services by id."""
     certificate, key = _placeholder()
-    services = [deepcopy(each) for each in services]
+    services = [deepcopy(service) for service in services]
     addresses = {}
-    for number, each in enumerate(services):
-        each.vip, addresses[each.service_id] = virtual_address(number), task_address(number)
-    members = [each.service_id for each in services if each.http.HasField("mesh")]
-    hosts = {host for each in services for route in each.http.routes if route.tls.issuer for host in hosts_of(route)}
+    for number, service in enumerate(services):
+        service.vip, addresses[service.service_id] = virtual_address(number), task_address(number)
+    members = [service.service_id for service in services if service.http.HasField("mesh")]
+    hosts = {
+        host for service in services for route in service.http.routes if route.tls.issuer for host in hosts_of(route)
+    }
     peer = PeerRegion(name="peer", cluster_id="peer", ca_pem=certificate)
-    exported = [(each, port) for each in services for port in each.export.ports]
+    exported = [(service, port) for service in services for port in service.export.ports]
 
     def secret(name: SecretName) -> bytes | None:
         return contents.get(name.id) if name.kind == ProxySecret.KIND_FILE else certificate.encode() + key
@@ -76,14 +78,14 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
         tunnel_address=SAMPLE_HOST.tunnel_address,
         ipv6_prefix=SAMPLE_CONFIG.ipv6_prefix,
         counters=[SAMPLE_HOST.tunnel_address],
-        members={each: [addresses[each]] for each in members},
+        members={member_id: [addresses[member_id]] for member_id in members},
         # All callers of a service are planned alike, so the number of calls need not be quadratic.
-        allowed_calls=frozenset(pair for each in members for pair in ((each, each), (members[0], each))),
-        offers=[Offer(each, port, peer, [Selector(each.tenant)]) for each, port in exported],
+        allowed_calls=frozenset(pair for member in members for pair in ((member, member), (members[0], member))),
+        offers=[Offer(service, port, peer, [Selector(service.tenant)]) for service, port in exported],
         crossings=[
-            Crossing(each, (addresses[each.service_id],), each.vip, port, each)
-            for each, port in exported
-            if each.export.failover and port != mesh_port(each)
+            Crossing(service, (addresses[service.service_id],), service.vip, port, service)
+            for service, port in exported
+            if service.export.failover and port != mesh_port(service)
         ],
     )
 

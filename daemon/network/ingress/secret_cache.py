@@ -74,7 +74,7 @@ class ProxySecretCache:
                     with trio.fail_after(ASK_S_MAX):
                         self._take(
                             await source(
-                                ReadProxySecretsRequest(secrets=[ProxySecret(**each._asdict()) for each in names])
+                                ReadProxySecretsRequest(secrets=[ProxySecret(**name._asdict()) for name in names])
                             )
                         )
                 except (grpc.aio.AioRpcError, ConnectionError, Refused, trio.TooSlowError) as error:
@@ -110,10 +110,10 @@ class ProxySecretCache:
         return ReadProxySecretsReply(secrets=self._held.values()).SerializeToString()
 
     def _take(self, reply: ReadProxySecretsReply) -> None:
-        for each in reply.secrets:
-            if each.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(each):
+        for secret in reply.secrets:
+            if secret.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(secret):
                 continue  # from a voter that is behind; the one that is held may still work
-            self._held[each.kind, each.id] = each
+            self._held[secret.kind, secret.id] = secret
             self._unsaved = True
 
     def _is_from_signer(self, identity: ProxySecret) -> bool:

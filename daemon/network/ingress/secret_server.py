@@ -44,7 +44,7 @@ def secret_sources(
 
     others = voters()
     hosts = filter(None, [leader(), *random.sample(others, min(len(others), 1))])
-    return [*([partial(own, voter)] if voter is not None else []), *(partial(other, each) for each in hosts)]
+    return [*([partial(own, voter)] if voter is not None else []), *(partial(other, host) for host in hosts)]
 
 
 def read_secrets(
@@ -54,14 +54,14 @@ def read_secrets(
     node = store.get(objects.Node, node_id)
     if node is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
-    routed = [each.spec.http for each in routed_services(store) if serves_ingress(node)]
+    routed = [service.spec.http for service in routed_services(store) if serves_ingress(node)]
     files = {file.file_id for http in routed for file in proxy_files(http)}
     hosts = {host for http in routed for route in http.routes for host in route.hosts}
     names = _identities(store, identity.cluster_id, node_id)
     exported = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
     if routed or exported:
         names[INGRESS] = spiffe_id(identity.cluster_id, None)
-    for service in (each for each in exported if routed and each.spec.export.failover):
+    for service in (service for service in exported if routed and service.spec.export.failover):
         names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
     reply = ReadProxySecretsReply()
     size_bytes = 0

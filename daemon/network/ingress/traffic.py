@@ -69,14 +69,14 @@ class Traffic:
             return
         failing = sorted(
             {
-                (each.service, each.route)
-                for each in self._recent()
-                if each.errors_per_second >= max(FAILING_SHARE * each.requests_per_second, FAILING_PER_SECOND_MIN)
+                (flow.service, flow.route)
+                for flow in self._recent()
+                if flow.errors_per_second >= max(FAILING_SHARE * flow.requests_per_second, FAILING_PER_SECOND_MIN)
             }
         )
         if failing != self.failing:
             self.failing = failing
-            message = failing_text(["/".join(each) for each in failing])
+            message = failing_text(["/".join(flow) for flow in failing])
             conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing else []
             self._reports.conditions(FAILING_ROUTES, conditions)
 
@@ -97,7 +97,7 @@ class Traffic:
                 )
             )
         return ReadTrafficReply(
-            routes=(each for each in self._recent() if is_below(f"{each.service}/{each.route}", request.prefix))
+            routes=(flow for flow in self._recent() if is_below(f"{flow.service}/{flow.route}", request.prefix))
         )
 
     def _recent(self) -> Iterator[RouteTraffic]:

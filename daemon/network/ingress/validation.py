@@ -90,7 +90,11 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
     services = dict(app.services)
     if chosen := with_dependencies(services, only):
         stored = context.store.table(objects.Service).by("app", (tenant, app.name))
-        services |= {each.meta.name: each.spec for each in stored if not (is_leaving(each) or each.meta.name in chosen)}
+        services |= {
+            service.meta.name: service.spec
+            for service in stored
+            if not (is_leaving(service) or service.meta.name in chosen)
+        }
     used, contents = await _validate(context, tenant, app.name, services, given)
     return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
 
@@ -101,11 +105,15 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
     table = context.store.table(objects.Service)
     tenant = file.meta.tenant
     key = (file.kind, file.meta.name)
-    users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
-    for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
-        specs = {each.meta.name: each.spec for each in table.by("app", (tenant, app)) if not is_leaving(each)}
+    users = (service for service in table if any((one.kind, one.name) == key for one in proxy_files(service.spec.http)))
+    for app in sorted({user.app for user in users if user.meta.tenant == tenant}):
+        specs = {
+            service.meta.name: service.spec for service in table.by("app", (tenant, app)) if not is_leaving(service)
+        }
         used, contents = await _validate(context, tenant, app, specs, {key: content})
-        changed = (tls for tls in used if key in ((each.kind, each.name) for each in (tls.certificate, tls.key)))
+        changed = (
+            tls for tls in used if key in ((tls_file.kind, tls_file.name) for tls_file in (tls.certificate, tls.key))
+        )
         warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())
     return list(dict.fromkeys(warnings))
 
@@ -132,7 +140,7 @@ async def _validate(
         elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
-    own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
+    own = [deepcopy(route.tls) for service in services for route in service.http.routes if route.tls.certificate.name]
     try:
         problem = await trio.to_thread.run_sync(
             first_problem, services, contents, proxy_settings(context.config), limiter=_validators
@@ -155,8 +163,10 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], g
             return len(given[kind, name])
         return (newest_of(store, tenant, kind, name) or objects.TaskFile()).size_bytes
 
-    services = (each for each in store.table(objects.Service) if each.meta.tenant == tenant and not each.removing)
-    every = [*https.values(), *(each.spec.http for each in services if each.app != app)]
+    services = (
+        service for service in store.table(objects.Service) if service.meta.tenant == tenant and not service.removing
+    )
+    every = [*https.values(), *(service.spec.http for service in services if service.app != app)]
     size_bytes = sum(_route_bytes(route, file_bytes) for http in every for route in http.routes)
     if size_bytes > TENANT_BYTES_MAX:
         raise Refused(
@@ -169,9 +179,9 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], g
 def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType, str], int]) -> int:
     own = deepcopy(route)
     own.ClearField("hosts")
-    files = (*files_of_route(route), *(each for each in (route.tls.certificate, route.tls.key) if each.name))
+    files = (*files_of_route(route), *(file for file in (route.tls.certificate, route.tls.key) if file.name))
     fetched = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0
-    return (own.ByteSize() + fetched + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
+    return (own.ByteSize() + fetched + sum(file_bytes(file.kind, file.name) for file in files)) * len(hosts_of(route))
 
 
 def first_problem(
@@ -192,8 +202,8 @@ def first_problem(
             routes[-1][1].MergeFrom(route)
         service.http.ClearField("routes")
     digests = digests_of(routes, services, contents, settings)
-    routes = [each for each, digest in zip(routes, digests, strict=True) if digest not in _accepted]
-    whole_services = {each.service: deepcopy(each) for each in services}
+    routes = [route for route, digest in zip(routes, digests, strict=True) if digest not in _accepted]
+    whole_services = {service.service: deepcopy(service) for service in services}
 
     def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
         findings = Diagnostics()

@@ -52,7 +52,7 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
     values = (policy_value(policy) for policy in unfiltered(store).table(objects.Policy))
     shown = store.table(objects.Policy)
-    policies = (each if each.policy_id in shown else replace(each, name=_HIDDEN) for each in values)
+    policies = (policy if policy.policy_id in shown else replace(policy, name=_HIDDEN) for policy in values)
     return World(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
 
 

@@ -59,8 +59,12 @@ def _meta(view: control.PolicyView) -> objects.Meta:
 
 
 def _applied(store: Store) -> Iterator[control.PolicyView]:
-    services = [(each, frontend_of(store, each)) for each in store.table(objects.Service)]
-    known = [(f"{each.app}/{each.meta.name}", frontend_value(found)) for each, found in services if found is not None]
+    services = [(service, frontend_of(store, service)) for service in store.table(objects.Service)]
+    known = [
+        (f"{service.app}/{service.meta.name}", frontend_value(found))
+        for service, found in services
+        if found is not None
+    ]
     for policy in store.table(objects.Policy):
         selects = policy_value(policy).selects
         selected = sorted(name for name, service in known if matches(selects, service))

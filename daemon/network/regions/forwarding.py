@@ -110,7 +110,7 @@ def _on_behalf(call: Call) -> str:
     access = call.access
     behalf = behalf_of(access.rights.actor, access.rights.grants)
     if behalf.ByteSize() > BEHALF_BYTES_MAX and access.tenant_scoped:
-        behalf = behalf_of(behalf.actor, [each for each in access.rights.grants if each.tenant in ("", call.tenant)])
+        behalf = behalf_of(behalf.actor, [grant for grant in access.rights.grants if grant.tenant in ("", call.tenant)])
     if behalf.ByteSize() > BEHALF_BYTES_MAX:
         raise Refused(f"{behalf.actor} has too many grants to pass on; name one tenant with --tenant", Kind.EXHAUSTED)
     return base64.b64encode(behalf.SerializeToString()).decode()

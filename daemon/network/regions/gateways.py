@@ -43,8 +43,8 @@ class GatewayProber:
                 await trio.aclose_forcefully(await self._sockets.connect(address, GATEWAY_PORT))
                 failed.discard(region_id)
 
-        await ask_each([(region.meta.id, each) for region in regions for each in gateways_of(region)], probe)
-        self._failed_rounds = Counter({each: self._failed_rounds[each] + 1 for each in failed})
+        await ask_each([(region.meta.id, gateway) for region in regions for gateway in gateways_of(region)], probe)
+        self._failed_rounds = Counter({region_id: self._failed_rounds[region_id] + 1 for region_id in failed})
         await self._writer.commit(self._plan)
 
     def _plan(self, draft: Draft) -> None:

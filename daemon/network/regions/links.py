@@ -108,8 +108,8 @@ class Links:
         """Connects to the first voter that answers and has a leader."""
         if is_rehearsal(self._voter.store):  # the peer would think that the original cluster has moved here
             raise Refused(HELD_BACK, Kind.UNAVAILABLE)
-        listed = {_endpoint(each): each for each in (*region.fixed_addresses, *region.report.voters)}
-        addresses = sorted(listed.values(), key=lambda each: each == self._failed.get(region.meta.id))
+        listed = {_endpoint(address): address for address in (*region.fixed_addresses, *region.report.voters)}
+        addresses = sorted(listed.values(), key=lambda address: address == self._failed.get(region.meta.id))
         found: list[Link] = []
         problems = {place: Refused("no answer", Kind.UNAVAILABLE) for place in listed}
 
@@ -129,9 +129,9 @@ class Links:
                         await failed.wait()
         if found:
             return found[0]
-        if denied := next((each for each in problems.values() if each.kind is Kind.DENIED), None):
+        if denied := next((problem for problem in problems.values() if problem.kind is Kind.DENIED), None):
             raise denied
-        text = "; ".join(f"{place}: {each.message}" for place, each in problems.items())
+        text = "; ".join(f"{place}: {problem.message}" for place, problem in problems.items())
         raise Refused(text[:PROBLEM_CHARACTERS_MAX] or "none of its voters has a public address", Kind.UNAVAILABLE)
 
     async def run(self) -> None:
@@ -222,7 +222,7 @@ def failure_of(error: grpc.aio.AioRpcError) -> Refused:
 
 
 def printable(text: str) -> str:
-    return "".join(each if each.isprintable() else " " for each in text[:PROBLEM_CHARACTERS_MAX])
+    return "".join(character if character.isprintable() else " " for character in text[:PROBLEM_CHARACTERS_MAX])
 
 
 async def _probe(link: Link, seconds_max: float) -> None:

@@ -55,14 +55,14 @@ def _health(store: Store) -> RegionHealth:
     return RegionHealth(
         nodes=len(nodes),
         nodes_ready=sum(node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) for node in nodes),
-        alerts_firing=sum(each.state == Alert.STATE_FIRING and not each.silenced_by for each in store.table(Alert)),
+        alerts_firing=sum(alert.state == Alert.STATE_FIRING and not alert.silenced_by for alert in store.table(Alert)),
     )
 
 
 def _shared_names(store: Store) -> list[SharedName]:
-    kept = (each for each in store.table(ClusterAddress) if each.all_regions and each.HasField("status"))
-    found = (SharedName(dns_name=each.dns_name, addresses=each.status.addresses) for each in kept)
-    return sorted(found, key=lambda each: each.dns_name)
+    kept = (address for address in store.table(ClusterAddress) if address.all_regions and address.HasField("status"))
+    found = (SharedName(dns_name=address.dns_name, addresses=address.status.addresses) for address in kept)
+    return sorted(found, key=lambda shared_name: shared_name.dns_name)
 
 
 def _ingress_addresses(store: Store) -> list[str]:

@@ -42,7 +42,7 @@ def find_region(store: Store, name: str) -> Region:
         return region
     if name and name == cluster_of(store).region:
         raise Refused(f"{name} is this region itself", Kind.NOT_POSSIBLE)
-    near = did_you_mean(name[:64], (each.meta.name for each in store.table(Region)))
+    near = did_you_mean(name[:64], (region.meta.name for region in store.table(Region)))
     raise Refused(f"there is no region {name[:64]!r}{near}; `fairway region ls` lists them", Kind.NOT_FOUND)
 
 
@@ -128,7 +128,9 @@ def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeR
         after.report_sha256 = told.report_sha256[:SHA256_BYTES]
         if not region.HasField("report"):  # from now on, its voters' addresses come from its reports
             del after.fixed_addresses[:]
-            after.fixed_addresses.extend(each for each in region.fixed_addresses if each not in after.report.voters)
+            after.fixed_addresses.extend(
+                address for address in region.fixed_addresses if address not in after.report.voters
+            )
     return after
 
 
@@ -158,7 +160,9 @@ def plan_remove(draft: Draft, region: Region, revocation_key: bytes) -> None:
 def revoked_regions(store: Store) -> list[Region]:
     """Returns the regions whose account is revoked or gone, through `auth revoke` or a restore."""
     accounts = {region.meta.id: store.get(Account, region.account_id) for region in store.table(Region)}
-    return [each for each in store.table(Region) if (own := accounts[each.meta.id]) is None or own.revoked_unix_ms]
+    return [
+        region for region in store.table(Region) if (own := accounts[region.meta.id]) is None or own.revoked_unix_ms
+    ]
 
 
 def _take_own_name(draft: Draft, given: str) -> str:
@@ -234,7 +238,7 @@ def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
     if same is not None:
         draft.delete(same)
     names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
-    for former in filter(None, (store.table(Account).unique("name", each) for each in names)):
+    for former in filter(None, (store.table(Account).unique("name", name) for name in names)):
         if former.kind != Account.KIND_REGION:
             raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
         draft.delete(former)

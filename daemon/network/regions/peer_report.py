@@ -36,7 +36,7 @@ def sanitized_report(region: Region, report: RegionReport) -> RegionReport:
     kept = deepcopy(report)
     kept.ca_pem = _own_cas(region, report.ca_pem)
     del kept.voters[:]
-    kept.voters.extend(usable_addresses(each for each in report.voters if _is_remote(each.host)))
+    kept.voters.extend(usable_addresses(voter for voter in report.voters if _is_remote(voter.host)))
     kept.gateway_addresses[:] = list(filter(_is_remote, report.gateway_addresses[:GATEWAYS_MAX]))
     kept.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
     del kept.exports[:]
@@ -52,7 +52,7 @@ def minimal_report(report: RegionReport) -> RegionReport:
 
 
 def usable_addresses(addresses: Iterable[VoterAddress]) -> list[VoterAddress]:
-    found = [each for each in addresses if is_valid_address(each) and each.api_port and each.join_port]
+    found = [address for address in addresses if is_valid_address(address) and address.api_port and address.join_port]
     return found[: tickets.ADDRESSES_MAX]
 
 
@@ -60,7 +60,7 @@ def _own_cas(region: Region, bundle_pem: bytes) -> bytes:
     """Returns the CAs if all name the peer's cluster. No two peers share a cluster, so none can claim another's CA."""
     try:
         cas = x509.load_pem_x509_certificates(bundle_pem) if len(bundle_pem) <= CERTIFICATE_BYTES_MAX else []
-        if cas and all(is_ca_of(each, region.cluster_id) for each in cas):
+        if cas and all(is_ca_of(ca, region.cluster_id) for ca in cas):
             return b"".join(map(certificate_pem, cas))
     except (ValueError, x509.InvalidVersion):
         pass

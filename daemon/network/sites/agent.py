@@ -146,7 +146,7 @@ class TunnelAgent:
                 upserts.append(replace(known, peer=known.peer._replace(inner=address)))
                 self._leaving[address] = now_s + LINGER_S, upserts[-1]
         expired = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
-        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(each)[1] for each in expired)])
+        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(node_id)[1] for node_id in expired)])
         return rerouted
 
     async def _apply(self, local: objects.Node) -> None:

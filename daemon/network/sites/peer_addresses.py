@@ -62,7 +62,7 @@ class PeerAddresses:
 
     def voters(self) -> list[objects.Node]:
         """Returns the other hosts that have a vote."""
-        return [node for each in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(each))]
+        return [node for node_id in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(node_id))]
 
     def relay_reporters(self) -> list[objects.Node]:
         """Returns public hosts that can report a change of relay, if any voter is behind the relay."""
@@ -91,7 +91,7 @@ class PeerAddresses:
             self._read_all()
         elif changed_keys or cluster.sites != self.sites:
             self.sites = cluster.sites
-            current = {each: view.node(each) for each in (key.partition("/")[2] for key in changed_keys)}
+            current = {node_id: view.node(node_id) for node_id in (key.partition("/")[2] for key in changed_keys)}
             self._apply_changes(filter(None, current.values()), filter(None, map(self.nodes.get, current)))
 
     def learn(self, roster: SiteRoster) -> None:

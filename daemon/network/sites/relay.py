@@ -45,10 +45,10 @@ def _unreached(store: Store) -> set[str]:
     """Returns the ids of hosts that most private hosts fail to probe, for example because of a firewall."""
     nodes = store.table(objects.Node)
     votes = Counter(
-        each.node_id
+        condition.node_id
         for node in nodes.where(_reports_probe_failure)
-        for each in node.conditions
-        if each.kind == UNDERLAY_PATH
+        for condition in node.conditions
+        if condition.kind == UNDERLAY_PATH
     )
     hidden_count = len(nodes.where(_is_private_and_up)) if votes else 0
     return {node_id for node_id, count in votes.items() if 2 * count > hidden_count}
@@ -59,7 +59,7 @@ def _is_private_and_up(node: objects.Node) -> bool:
 
 
 def _reports_probe_failure(node: objects.Node) -> bool:
-    return _is_private_and_up(node) and any(each.kind == UNDERLAY_PATH for each in node.conditions)
+    return _is_private_and_up(node) and any(condition.kind == UNDERLAY_PATH for condition in node.conditions)
 
 
 def _drawbacks(unreached: Container[str], node: objects.Node) -> tuple[bool, ...]:

@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 def roster_of(cluster_id: str, sites: objects.Sites | None, nodes: Iterable[objects.Node | None]) -> SiteRoster:
     """Builds a roster. Of two nodes with the same id, the later wins."""
     by_id = {node.meta.id: node for node in nodes if node is not None and sites is not None}
-    return SiteRoster(cluster_id=cluster_id, sites=sites, nodes=[_brief(by_id[each]) for each in sorted(by_id)])
+    return SiteRoster(cluster_id=cluster_id, sites=sites, nodes=[_brief(by_id[node_id]) for node_id in sorted(by_id)])
 
 
 def stored_roster(store: Store, own: objects.Node | None, cluster: objects.Cluster | None = None) -> SiteRoster:

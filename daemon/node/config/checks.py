@@ -89,18 +89,18 @@ def _dns_upstreams(addresses: tuple[str, ...]) -> str | None:
     if len(addresses) > 8:
         return f"{len(addresses)} servers are given; at most 8 are asked"
     # As in resolv.conf, a link-local server needs its zone. Only this host's own sockets get it.
-    plain = (each.partition("%")[0] if ":" in each else each for each in addresses)
+    plain = (address.partition("%")[0] if ":" in address else address for address in addresses)
     return next((error for error in map(unicast_address_error, plain) if error is not None), None)
 
 
 def _address_ranges(ranges: tuple[str, ...]) -> str | None:
     if len(ranges) > RANGES_MAX:
         return f"{len(ranges)} ranges are given; the limit is {RANGES_MAX}"
-    for each in ranges:
+    for cidr in ranges:
         try:
-            parse_network(each)
+            parse_network(cidr)
         except ValueError:
-            return f"{each!r} is not an address or a range such as 192.0.2.0/24"
+            return f"{cidr!r} is not an address or a range such as 192.0.2.0/24"
     return None
 
 

@@ -58,7 +58,7 @@ def proxy_settings(config: Config) -> ProxySettings:
     proxy = config.proxy
     every = ("0.0.0.0", "::") if ipv6_support.is_there() else ("0.0.0.0",)  # noqa: S104 - as the settings say
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    names = {each.name for each in dataclasses.fields(ProxySettings)}
+    names = {field.name for field in dataclasses.fields(ProxySettings)}
     values = {name: value for name, value in dataclasses.asdict(proxy).items() if name in names}
     values["memory_bytes_max"] = limit_bytes(proxy.memory_bytes_max, host_bytes)
     return ProxySettings(

@@ -109,15 +109,15 @@ def conditions_of(readings: Readings, holding: Collection[str]) -> list[NodeCond
         found[CPU] = "programs wait for a CPU nearly all of the time"
     if beyond(PIDS, readings.pids_used, PIDS_FRACTION, PIDS_FRACTION_ENDS):
         found[PIDS] = "the kernel has hardly any process or thread left to give"
-    for each in readings.file_systems:
-        if below(DISK, each.free, DISK_FRACTION, DISK_FRACTION_ENDS):
-            found.setdefault(DISK, f"{each.where} is nearly full")
-        if below(DISK, each.inodes_free, DISK_FRACTION, DISK_FRACTION_ENDS):
-            found.setdefault(DISK, f"{each.where} has hardly any inodes left")
-        if each.read_only:
-            found.setdefault(READ_ONLY, f"{each.where} cannot be written to")
-        elif each.error:
-            found.setdefault(FAILING, f"{each.where}: {each.error}")
+    for file_system in readings.file_systems:
+        if below(DISK, file_system.free, DISK_FRACTION, DISK_FRACTION_ENDS):
+            found.setdefault(DISK, f"{file_system.where} is nearly full")
+        if below(DISK, file_system.inodes_free, DISK_FRACTION, DISK_FRACTION_ENDS):
+            found.setdefault(DISK, f"{file_system.where} has hardly any inodes left")
+        if file_system.read_only:
+            found.setdefault(READ_ONLY, f"{file_system.where} cannot be written to")
+        elif file_system.error:
+            found.setdefault(FAILING, f"{file_system.where}: {file_system.error}")
     if readings.containerd_error and readings.containerd_silent_s >= CONTAINERD_SILENT_S:
         found[CONTAINERD] = "containerd does not answer"
     return [NodeCondition(kind=kind, message=message) for kind, message in found.items()]
@@ -129,7 +129,8 @@ def is_clean(readings: Readings) -> bool:
     return (
         not conditions_of(readings, ())
         and not readings.containerd_error
-        and min((min(each.free, each.inodes_free) for each in systems), default=1.0) > STEADY_FRACTION
+        and min((min(file_system.free, file_system.inodes_free) for file_system in systems), default=1.0)
+        > STEADY_FRACTION
         and min(readings.memory_available, 1 - readings.pids_used) > STEADY_FRACTION
         and readings.memory_stalled < MEMORY_STALLED_ENDS
     )
@@ -138,8 +139,8 @@ def is_clean(readings: Readings) -> bool:
 def pool_conditions(pools: Sequence[Pool], csi_problems: Sequence[str]) -> list[NodeCondition]:
     """Returns the conditions of pools and CSI drivers. They block only new volumes, not other tasks."""
     found = {
-        POOL_FAILING: [f"pool {each.name}: {each.problem}" for each in pools if each.problem],
-        POOL_FULL: [f"the disk of pool {each.name} is full" for each in pools if not (each.free_bytes or each.problem)],
+        POOL_FAILING: [f"pool {pool.name}: {pool.problem}" for pool in pools if pool.problem],
+        POOL_FULL: [f"the disk of pool {pool.name} is full" for pool in pools if not (pool.free_bytes or pool.problem)],
         CSI_DRIVER: csi_problems,
     }
     return [NodeCondition(kind=kind, message="; ".join(messages)) for kind, messages in found.items() if messages]
@@ -156,13 +157,13 @@ def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list
 
 def blocking_conditions(node: Node) -> list[str]:
     """Returns the kinds of the node's conditions that block new tasks."""
-    return [each.kind for each in node.conditions if each.kind in BLOCKING]
+    return [condition.kind for condition in node.conditions if condition.kind in BLOCKING]
 
 
 def is_unreachable(node: Node) -> bool:
-    return any(each.kind == UNREACHABLE for each in node.conditions)
+    return any(condition.kind == UNREACHABLE for condition in node.conditions)
 
 
 def evicting_since_unix_ms(node: Node) -> int | None:
     """Returns since when the node has had a condition that calls for moving its tasks away, or None."""
-    return min((each.since_unix_ms for each in node.conditions if each.kind in EVICTING), default=None)
+    return min((condition.since_unix_ms for condition in node.conditions if condition.kind in EVICTING), default=None)

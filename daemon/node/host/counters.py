@@ -81,7 +81,9 @@ def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
     Container interfaces come and go, and their external traffic is also counted on another interface.
     """
     left_out = (own_prefix, "veth", "docker", "br-", "cali", "cni")
-    return ((name, each) for name, each in interfaces_of(text) if name != "lo" and not name.startswith(left_out))
+    return (
+        (name, counters) for name, counters in interfaces_of(text) if name != "lo" and not name.startswith(left_out)
+    )
 
 
 def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tuple[str, DeviceCounters]]:

@@ -191,8 +191,8 @@ def stalled(text: str, line: str, window: str) -> float:
     """Parses the fraction of time stalled from a /proc/pressure file. Returns 0 if the value is missing."""
     for fields in map(str.split, text.splitlines()):
         if fields and fields[0] == line:
-            for each in fields[1:]:
-                name, _, value = each.partition("=")
+            for field in fields[1:]:
+                name, _, value = field.partition("=")
                 if name == window:
                     return float(value) / 100
     return 0.0

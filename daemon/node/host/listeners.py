@@ -29,19 +29,19 @@ class HostListeners:
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:
         """Returns up to LISTENERS_MAX listeners by port, except on `own_addresses`, where fairwayd serves DNS."""
-        listeners = [each for each in listeners if each.address not in (GATEWAY_ADDRESS, *own_addresses)]
-        inodes = {each.inode for each in listeners if each.inode}
+        listeners = [listener for listener in listeners if listener.address not in (GATEWAY_ADDRESS, *own_addresses)]
+        inodes = {listener.inode for listener in listeners if listener.inode}
         if not inodes <= self._owners.keys():
             self._owners = owners(inodes)
             self._owners.update((inode, Owner("", "")) for inode in inodes - self._owners.keys())
         found: dict[tuple[int, str, str], objects.HostListener] = {}
-        for each in listeners:
-            owner = self._owners.get(each.inode, Owner("", ""))
-            address = "" if each.address in _EVERY else each.address
-            found[each.port, each.protocol, address] = objects.HostListener(
-                protocol=each.protocol,
+        for listener in listeners:
+            owner = self._owners.get(listener.inode, Owner("", ""))
+            address = "" if listener.address in _EVERY else listener.address
+            found[listener.port, listener.protocol, address] = objects.HostListener(
+                protocol=listener.protocol,
                 address=address,
-                port=each.port,
+                port=listener.port,
                 program=owner.program,
                 container_id=self._container(owner.cgroups),
             )

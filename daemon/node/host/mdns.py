@@ -33,7 +33,7 @@ def ask(version: int, address: str) -> list[tuple[str, int]]:
             with contextlib.suppress(Error):  # a name that is not valid
                 service = ServiceInfo(SERVICE, name)
                 if service.load_from_cache(mdns) and service.port:
-                    found += [(each, service.port) for each in service.parsed_addresses()[:1]]
+                    found += [(candidate, service.port) for candidate in service.parsed_addresses()[:1]]
         return found
 
 

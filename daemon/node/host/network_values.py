@@ -61,7 +61,7 @@ def import_value(imported: Import) -> model.Import:
     ports = tuple(
         model.ImportedPort(
             port.number,
-            tuple(Selector(each.tenant, each.app, each.service) for each in port.callers),
+            tuple(Selector(caller.tenant, caller.app, caller.service) for caller in port.callers),
             port.takes_requests,
             port.takes_streams,
         )

@@ -83,9 +83,9 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
 
 def udp_port_owner(config: Config, port: int) -> str:
     """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelError."""
-    found = [each for each in listening("udp") if each.port == port]
+    found = [listener for listener in listening("udp") if listener.port == port]
     described = HostListeners(config.containerd.cgroup_parent).describe(found)
-    return next((each.program or THE_KERNEL for each in described), "")
+    return next((listener.program or THE_KERNEL for listener in described), "")
 
 
 def own_ports(config: Config) -> set[tuple[str, int]]:
@@ -102,12 +102,12 @@ def own_ports_taken(config: Config) -> tuple[str, ...]:
 def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
     own = own_sockets()  # still open from a cluster membership that is just ending
     found = [
-        each
-        for each in listening("tcp") | listening("udp")
-        if (each.protocol, each.port) in wanted and each.inode not in own
+        listener
+        for listener in listening("tcp") | listening("udp")
+        if (listener.protocol, listener.port) in wanted and listener.inode not in own
     ]
     described = HostListeners(config.containerd.cgroup_parent).describe(found)
-    return tuple(f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in described)
+    return tuple(f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in described)
 
 
 def saved_firewalls(table: str, folder: Path = _ETC) -> tuple[list[str], list[str]]:

@@ -67,7 +67,7 @@ class SavedView:
         try:
             if self._journal_free_bytes > 0:
                 await trio.to_thread.run_sync(
-                    self._append, [self._sealed(HostState.FromString(each)) for each in changes]
+                    self._append, [self._sealed(HostState.FromString(change)) for change in changes]
                 )
             else:
                 whole = self._sealed(view.to_state())
@@ -88,7 +88,7 @@ class SavedView:
         self._journal.unlink(missing_ok=True)
 
     def _append(self, changes: list[bytes]) -> None:
-        records = b"".join(_RECORD.pack(len(each), zlib.crc32(each, self._checksum)) + each for each in changes)
+        records = b"".join(_RECORD.pack(len(change), zlib.crc32(change, self._checksum)) + change for change in changes)
         with os.fdopen(os.open(self._journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600), "wb") as file:
             is_new = not file.tell()
             file.write(records)
@@ -102,7 +102,7 @@ class SavedView:
         try:
             whole = self._snapshot.read_bytes()
             journal = self._journal.read_bytes() if self._journal.exists() else b""
-            states = (HostState.FromString(each) for each in (whole, *_changes(journal, zlib.crc32(whole))))
+            states = (HostState.FromString(chunk) for chunk in (whole, *_changes(journal, zlib.crc32(whole))))
             return [self._cipher.opened(state) for state in states]
         except FileNotFoundError:
             return []

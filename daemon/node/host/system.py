@@ -143,7 +143,9 @@ class System:
 
     def disks(self, pool: str = "") -> list[Disk]:
         """Returns the disks of `pool`, or by default the disks that every host has."""
-        places = [(each.path, f"pool {pool}") for each in self._config.storage.pools if each.name == pool]
+        places = [
+            (candidate.path, f"pool {pool}") for candidate in self._config.storage.pools if candidate.name == pool
+        ]
         return facts.disks(places if pool else facts.disk_folders(self._config))
 
     def bind_mount_disks(self, source: str) -> list[Disk]:

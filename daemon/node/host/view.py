@@ -227,7 +227,9 @@ class HostView:
     def used_volume_ids(self) -> set[str]:
         """Returns the ids of the pool folders that are, or are about to be, volumes or copies of this host."""
         known = [*self.volumes, *self.copies]
-        return {each.meta.id for each in known} | {each.source.volume_id for each in known if not each.created}
+        return {volume.meta.id for volume in known} | {
+            volume.source.volume_id for volume in known if not volume.created
+        }
 
     @property
     def kept_volume_ids(self) -> set[str]:
@@ -240,7 +242,7 @@ class HostView:
         These match by name, since a volume that was removed and recreated after a backup has another id.
         """
         names = {(item.volume.app, item.volume.meta.name) for item in self._of("sought")}
-        return self.kept_volume_ids | {each.id for each in folders if (each.app, each.name) in names}
+        return self.kept_volume_ids | {folder.id for folder in folders if (folder.app, folder.name) in names}
 
     @property
     def images(self) -> list[Image]:

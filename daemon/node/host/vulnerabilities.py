@@ -48,7 +48,7 @@ def known_vulnerabilities(program: str, said: str) -> list[Finding]:
     if not open_ones:
         return []
     what = "; ".join(f"it {hole.what} ({hole.names})" for hole in open_ones)
-    least = ", ".join(".".join(map(str, each)) for each in open_ones[0].fixed)
+    least = ", ".join(".".join(map(str, version)) for version in open_ones[0].fixed)
     project = {"runc": "opencontainers/runc", "containerd": "containerd/containerd"}[program]
     place = " as /usr/local/sbin/runc" if program == "runc" else ""  # which comes first in the PATH of containerd
     return [

@@ -34,7 +34,7 @@ def free_pools(host_pool: str, vip_pool: str, reached: Collection[RoutedNetwork]
 
     A candidate is free if it overlaps no route of the host and not its address. Raises Refused if none is.
     """
-    taken = [IPv4Network(each.cidr) for each in reached]
+    taken = [IPv4Network(network.cidr) for network in reached]
     if ":" not in address:
         taken.append(IPv4Network(address))
     taken += [IPv4Network(pool) for pool in (host_pool, vip_pool) if pool]
@@ -51,16 +51,16 @@ def free_pools(host_pool: str, vip_pool: str, reached: Collection[RoutedNetwork]
 
 def cut_off(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network inside a pool, which the host could no longer reach."""
-    for each, pool in _overlapping(pools, reached):
-        if IPv4Network(each.cidr).subnet_of(pool):
-            yield each, str(pool)
+    for network, pool in _overlapping(pools, reached):
+        if IPv4Network(network.cidr).subnet_of(pool):
+            yield network, str(pool)
 
 
 def partly_hidden(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network larger than a pool, which would hide a part of it."""
-    for each, pool in _overlapping(pools, reached):
-        if not IPv4Network(each.cidr).subnet_of(pool):
-            yield each, str(pool)
+    for network, pool in _overlapping(pools, reached):
+        if not IPv4Network(network.cidr).subnet_of(pool):
+            yield network, str(pool)
 
 
 def network_text(network: RoutedNetwork) -> str:
@@ -72,9 +72,9 @@ def _overlapping(
     pools: Collection[str], reached: Collection[RoutedNetwork]
 ) -> Iterator[tuple[RoutedNetwork, IPv4Network]]:
     known = [IPv4Network(pool) for pool in pools if pool]
-    for each in reached:
-        network = IPv4Network(each.cidr)
+    for route in reached:
+        network = IPv4Network(route.cidr)
         for pool in known:
             if network.overlaps(pool):
-                yield each, pool
+                yield route, pool
                 break

@@ -36,7 +36,9 @@ def prepare_file(
         return file
     key = required_key(cluster_key)
     file.sealed = seal(key, content, file_context(cluster_id, file))
-    file.fingerprint = b"".join(fingerprint(each, file_context(cluster_id, file), content) for each in keys_in(key))
+    file.fingerprint = b"".join(
+        fingerprint(candidate_key, file_context(cluster_id, file), content) for candidate_key in keys_in(key)
+    )
     return file
 
 

@@ -41,4 +41,4 @@ def current_address(sockets: Sockets, configured: str, joined: str, others: Iter
     places = [*itertools.islice(others, OTHERS_MAX), *(ANYWHERE[version] for version in versions)]
     found = map(sockets.address_towards, places)
     # Without a route now: better the old one than none.
-    return next((each for each in found if each and ipaddress.ip_address(each).version in versions), joined)
+    return next((address for address in found if address and ipaddress.ip_address(address).version in versions), joined)

@@ -55,7 +55,7 @@ def unseal(key: bytes, sealed: bytes, context: str) -> bytes:
         raise SealBroken(f"cannot open {context}: these are not sealed bytes of a known format")
     nonce = sealed[1 : 1 + NONCE_BYTES]
     ciphertext = sealed[1 + NONCE_BYTES :]
-    for each in keys_in(key):
+    for candidate_key in keys_in(key):
         with contextlib.suppress(InvalidTag):
-            return AESGCM(each).decrypt(nonce, ciphertext, context.encode())
+            return AESGCM(candidate_key).decrypt(nonce, ciphertext, context.encode())
     raise SealBroken(f"cannot open {context}: this host's cluster key is not the one it was sealed with")

@@ -133,13 +133,17 @@ def holders_in(message: Any) -> list[Any]:
 @cache
 def _shape_of(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, bool, bool], ...]]:
     """Returns whether such a message has variables, and its fields that lead to one: name, is repeated, is a map."""
-    leading = (each for each in descriptor.fields if each.message_type and _leads_to_holder(each.message_type, set()))
-    return _FIELD in descriptor.fields_by_name, tuple((each.name, each.is_repeated, is_map(each)) for each in leading)
+    leading = (
+        field for field in descriptor.fields if field.message_type and _leads_to_holder(field.message_type, set())
+    )
+    return _FIELD in descriptor.fields_by_name, tuple(
+        (field.name, field.is_repeated, is_map(field)) for field in leading
+    )
 
 
 def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:
     seen.add(descriptor)
-    parts = (each.message_type for each in descriptor.fields if each.message_type is not None)
+    parts = (field.message_type for field in descriptor.fields if field.message_type is not None)
     return _FIELD in descriptor.fields_by_name or any(
-        _leads_to_holder(each, seen) for each in parts if each not in seen
+        _leads_to_holder(part, seen) for part in parts if part not in seen
     )

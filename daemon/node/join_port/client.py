@@ -93,8 +93,8 @@ async def _handshake(
     greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
     cas = _trusted_cas(greeting, place, known)
     _require_node(secure.getpeercert(binary_form=True), cas, place, now_unix_ms, node_ids)
-    for each in greeting.authorities:  # any host can greet, and must not add a CA of its own
-        each.trusted = x509.load_pem_x509_certificate(each.certificate_pem) in cas
+    for authority in greeting.authorities:  # any host can greet, and must not add a CA of its own
+        authority.trusted = x509.load_pem_x509_certificate(authority.certificate_pem) in cas
     return secure, greeting
 
 

@@ -66,18 +66,18 @@ class Connections:
 
     def admit(self, connection: Connection, relays: bool) -> bool:
         """Adds the connection if allowed. With `relays`, it is from a voter, which limits its clients itself."""
-        counts = Counter(each.address for each in self._open)
+        counts = Counter(other.address for other in self._open)
         if not relays and counts[connection.address] >= self._limits.connections_per_address_max:
             return False
         if len(self._open) >= self._limits.connections_max:
-            oldest = max(self._open, key=lambda each: counts[each.address])
+            oldest = max(self._open, key=lambda other: counts[other.address])
             self.remove(oldest)
             oldest.close()
         self._open[connection] = None
         return True
 
     def count(self, address: str) -> int:
-        return sum(each.address == address for each in self._open)
+        return sum(connection.address == address for connection in self._open)
 
     def remove(self, connection: Connection) -> None:
         self._open.pop(connection, None)

@@ -104,6 +104,6 @@ def _inherited() -> dict[str, int]:
 def detach_prefix(unit: str, *properties: str) -> list[str]:
     """Returns the prefix for a command that must outlive the daemon. Under systemd it becomes its own unit."""
     if "INVOCATION_ID" in os.environ and Path("/run/systemd/system").is_dir():
-        settings = [f"--property={each}" for each in properties]
+        settings = [f"--property={assignment}" for assignment in properties]
         return ["systemd-run", "--quiet", "--collect", f"--unit={unit}", *settings, "--"]
     return ["setsid", "--fork"]

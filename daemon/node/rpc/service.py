@@ -168,7 +168,7 @@ def _handler(
 def _answer(error: Exception) -> Exception:
     """Returns the error to report: the first refusal or RPC error in an exception group, else `error` itself."""
     if isinstance(error, ExceptionGroup):
-        leaves = [_answer(each) for each in error.exceptions]
+        leaves = [_answer(exception) for exception in error.exceptions]
         return next((leaf for leaf in leaves if isinstance(leaf, (Refused, grpc.aio.AioRpcError))), error)
     return error
 

@@ -35,7 +35,7 @@ def plan_promote(draft: Draft, request: PromoteNodeRequest) -> None:
         return
     _check_up(node)
     voters = store.table(objects.Node).where(has_voter_role)
-    may_lead = [each for each in voters if each.state != objects.NODE_STATE_DOWN]
+    may_lead = [voter for voter in voters if voter.state != objects.NODE_STATE_DOWN]
     require_build_feature([node, *may_lead], objects.BUILD_FEATURE_PROMOTION, "a promotion")
     if is_running(cluster.rotation):
         raise Refused(
@@ -67,18 +67,18 @@ def _check_up(node: objects.Node) -> None:
 
 
 def _check_ports(node: objects.Node) -> None:
-    for each in node.description.listeners:
-        if each.protocol == "tcp" and each.port in (node.raft_port, node.join_port):
+    for listener in node.description.listeners:
+        if listener.protocol == "tcp" and listener.port in (node.raft_port, node.join_port):
             raise Refused(
-                f"{each.program or 'another program'} on {node.meta.name} has the port {each.port}/tcp, which a voter "
-                "needs; stop that program, or give it another port",
+                f"{listener.program or 'another program'} on {node.meta.name} has the port {listener.port}/tcp, "
+                "which a voter needs; stop that program, or give it another port",
                 Kind.CONFLICT,
             )
 
 
 def _displaced_services(store: Store, before: objects.Node, after: objects.Node) -> list[str]:
     """Returns the services with tasks that fit the host only in its old role, by their own or their tenant's rules."""
-    pools = {each.meta.name: each.host_constraints for each in store.table(objects.Tenant)}
+    pools = {tenant.meta.name: tenant.host_constraints for tenant in store.table(objects.Tenant)}
     names = set()
     for task in store.table(objects.Task).by("node", before.meta.id):
         if alive(task) and not is_job(spec_of(task)):
@@ -125,7 +125,7 @@ def _host_pending(node: objects.Node, answer: RaftMember | None, is_behind: bool
     if answer is None or node.state != objects.NODE_STATE_READY:
         return f"{name} does not answer"
     if answer.role == "none":
-        problem = next((each.message for each in node.conditions if each.kind == CONDITION), "")
+        problem = next((condition.message for condition in node.conditions if condition.kind == CONDITION), "")
         return f"{name} {problem or 'has not restarted as a voter yet'}"
     if answer.error:
         return f"{name} takes no part in consensus: {answer.error}"

@@ -89,7 +89,7 @@ class RotationAgent:
         """Follows the key in the voter's own store, which the key must open and which may lag behind the view."""
         followed = b""
         while True:
-            self._key_step = next((_step(each.rotation) for each in store.table(objects.Cluster)), None)
+            self._key_step = next((_step(cluster.rotation) for cluster in store.table(objects.Cluster)), None)
             revision = store.revision
             node = store.get(objects.Node, self._identity.node_id)
             if node is not None and node.wrapped_cluster_key not in (b"", followed):
@@ -118,7 +118,7 @@ class RotationAgent:
         finally:
             if identity.authorities != before:
                 self._peers.renew()
-            if any(each not in identity.authorities for each in before):
+            if any(ca not in identity.authorities for ca in before):
                 logger.info("this host no longer trusts the old CA")
                 self._trust.end_untrusted(drain_s)
                 self._reconnect()

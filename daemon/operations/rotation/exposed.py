@@ -75,28 +75,32 @@ def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tup
     for kind in SEALED_KINDS:
         if kind.message not in replaced:
             table: list[Any] = newest if kind.message is objects.TaskFile else list(store.table(kind.message))
-            sealed = [each for each in table if old(each) and any(getattr(each, name) for name in kind.secret)]
+            sealed = [stored for stored in table if old(stored) and any(getattr(stored, name) for name in kind.secret)]
             yield *SEALED.get(kind.table, (kind.table, "set their secrets again")), sealed
     remedy = "change any credentials in them"
     yield (
         "configs",
         f"they are not encrypted; {remedy}",
-        [each for each in newest if old(each) and each.kind != objects.FILE_KIND_SECRET],
+        [file for file in newest if old(file) and file.kind != objects.FILE_KIND_SECRET],
     )
-    services = [each for each in store.table(objects.Service) if old(each)]
-    yield "environments of services", remedy, [each for each in services if each.spec.container.environment]
+    services = [service for service in store.table(objects.Service) if old(service)]
+    yield "environments of services", remedy, [service for service in services if service.spec.container.environment]
     yield (
         "join tokens",
         "only hashes are stored, but the thief could have created one; `fairway host token revoke` them",
-        [each for each in store.table(objects.JoinToken) if not each.revoked and each.expires_unix_ms > now_unix_ms],
+        [
+            token
+            for token in store.table(objects.JoinToken)
+            if not token.revoked and token.expires_unix_ms > now_unix_ms
+        ],
     )
     yield (
         "accounts",
         "`fairway auth revoke` those that you do not know, and those whose context or token was on the stolen host",
         [
-            each
-            for each in store.table(Account)
-            if not each.revoked_unix_ms and not 0 < each.expires_unix_ms <= now_unix_ms
+            account
+            for account in store.table(Account)
+            if not account.revoked_unix_ms and not 0 < account.expires_unix_ms <= now_unix_ms
         ],
     )
 

@@ -143,7 +143,7 @@ def _check_routes(store: Store, request: StartRotationRequest) -> None:
     """Raises Refused if routes still use the CA to be dropped, as they may in a cluster from an older release."""
     if not request.ca or request.stolen or route_authority(store).certificate_pem:
         return
-    if any(each.issuer == CLUSTER_ISSUER for each in store.table(Certificate)):
+    if any(certificate.issuer == CLUSTER_ISSUER for certificate in store.table(Certificate)):
         raise Refused(
             "routes with `tls: cluster` still use this CA, and their clients would stop trusting them; give them their "
             "own first with `fairway route rotate-ca`",

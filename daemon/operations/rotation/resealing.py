@@ -56,7 +56,7 @@ def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -
     if not written:
         return
     key = cluster_key_for(store, identity)
-    if any(_stale_fields(each, identity.cluster_id, key) for each in written):
+    if any(_stale_fields(stored, identity.cluster_id, key) for stored in written):
         raise Refused("the cluster key was replaced during this call; nothing was changed: try again", Kind.UNAVAILABLE)
 
 

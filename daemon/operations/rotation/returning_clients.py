@@ -48,7 +48,7 @@ async def trade_certificate(
 
 def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int) -> certificates.PeerIdentity:
     """Returns the identity in a certificate from an earlier CA. Raises Refused if it is invalid or has expired."""
-    earlier = [x509.load_pem_x509_certificate(each.certificate_pem) for each in cluster.authorities[:-1]]
+    earlier = [x509.load_pem_x509_certificate(authority.certificate_pem) for authority in cluster.authorities[:-1]]
     try:
         if len(pem) > CERTIFICATE_BYTES_MAX:
             raise ValueError(f"it is larger than {CERTIFICATE_BYTES_MAX} bytes")

@@ -34,7 +34,7 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
     getattr(reply, row.plural).extend(map(without_secrets, found))
     fill_specs(reply.tasks)
     for volume in reply.volumes:
-        for snapshot in [each for each in volume.snapshots if each.HasField("trash")]:
+        for snapshot in [snapshot for snapshot in volume.snapshots if snapshot.HasField("trash")]:
             volume.snapshots.remove(snapshot)
     return reply
 
@@ -43,8 +43,10 @@ def _named(store: Store, table: str, name: str) -> Iterable[Message]:
     """Returns the objects that match by id, NAME, APP/NAME, or the name that other apps' Compose files use."""
     kind = kind_of_table(table)
     assert kind is not None, table
-    listed = (each for each in store.table(kind.message) if not isinstance(each, objects.Volume) or is_listed(each))
-    return [each for each in listed if not name or name in _names(each)]
+    listed = (
+        stored for stored in store.table(kind.message) if not isinstance(stored, objects.Volume) or is_listed(stored)
+    )
+    return [stored for stored in listed if not name or name in _names(stored)]
 
 
 def _names(stored: Any) -> set[str]:
@@ -57,7 +59,7 @@ def _names(stored: Any) -> set[str]:
 
 
 def _cluster(store: Store, name: str) -> Iterable[Message]:
-    return [each for each in store.table(objects.Cluster) if name in ("", each.meta.name, each.meta.id)]
+    return [cluster for cluster in store.table(objects.Cluster) if name in ("", cluster.meta.name, cluster.meta.id)]
 
 
 def _image(store: Store, name: str) -> Iterable[Message]:

@@ -99,7 +99,7 @@ class LogRelay:
         async with trio.open_nursery() as nursery:
             while True:
                 # Tasks with no output shown yet go first, in case the caller's stream quota runs out.
-                for task in sorted(tasks, key=lambda each: each.meta.id in self._positions):
+                for task in sorted(tasks, key=lambda task: task.meta.id in self._positions):
                     if task.meta.id not in following:
                         following.add(task.meta.id)
                         await nursery.start(follow, task)
@@ -290,7 +290,7 @@ class _Target:
 
     def tasks(self, store: Store) -> list[objects.Task]:
         tasks = (task for app in self.apps for task in store.table(objects.Task).by("app", app))
-        return list(filter(self.has, (each for each in tasks if not self.services or each.service in self.services)))
+        return list(filter(self.has, (task for task in tasks if not self.services or task.service in self.services)))
 
     def exists(self, store: Store) -> bool:
         if self.has is not None:
@@ -319,7 +319,9 @@ def _target(store: Store, name: str) -> _Target:
     if tasks and tasks[0].meta.id.startswith(name) and name != tasks[0].service:
         return _Target(apps, has=lambda task: task.meta.id == tasks[0].meta.id)
     services = lookup.find_services(store, name)
-    return _Target({(each.meta.tenant, each.app) for each in services}, {each.meta.name for each in services})
+    return _Target(
+        {(service.meta.tenant, service.app) for service in services}, {service.meta.name for service in services}
+    )
 
 
 def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:

@@ -247,8 +247,12 @@ class LocalApi:
         except ValueError as wrong:
             raise Refused(str(wrong)) from None
         answered = await parts.address_search.try_addresses(list(given))
-        by_join_port = await parts.roster_client.try_addresses([each[0] for each in given], self._config.join.port)
-        answered += [each for each in given if each[0] in by_join_port]  # between sites, the API's port may be closed
+        by_join_port = await parts.roster_client.try_addresses(
+            [address[0] for address in given], self._config.join.port
+        )
+        answered += [
+            address for address in given if address[0] in by_join_port
+        ]  # between sites, the API's port may be closed
         with trio.move_on_after(RECONNECT_S_MAX if answered else 0):
             while not parts.link.connection.connected:  # noqa: ASYNC110 the connection has no event for it
                 await trio.sleep(RECONNECT_POLL_S)

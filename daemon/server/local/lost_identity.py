@@ -52,7 +52,7 @@ class LostIdentity:
 
     def advice(self) -> str:
         own, others = self._nodes()
-        addresses = [each.public_address or each.address for each in others if each.role == NODE_ROLE_VOTER]
+        addresses = [other.public_address or other.address for other in others if other.role == NODE_ROLE_VOTER]
         was_alone = own is not None and own.role == NODE_ROLE_VOTER and not addresses
         return identity_advice(self.name(), min(addresses, default=""), was_alone)
 
@@ -98,6 +98,6 @@ class LostIdentity:
         """Returns this host's node and the other nodes, from the saved view."""
         view = HostView()
         view.restore(*saved_view.SavedView(self._state).load())
-        here = [each for each in view.nodes if each.address and self._machine.sockets.is_own_address(each.address)]
+        here = [node for node in view.nodes if node.address and self._machine.sockets.is_own_address(node.address)]
         own = here[0] if len(here) == 1 else None  # sites can have the same private addresses
-        return own, [each for each in view.nodes if each is not own]
+        return own, [node for node in view.nodes if node is not own]

@@ -93,7 +93,7 @@ async def require_no_other_state(parts: Parts, what: str) -> list[str]:
             f"run `fairway raft recover` on {best}",
             Kind.NOT_POSSIBLE,
         )
-    return sorted(_name(parts, each.node_id) for each in parts.places.voters() if each.node_id not in answers)
+    return sorted(_name(parts, voter.node_id) for voter in parts.places.voters() if voter.node_id not in answers)
 
 
 def silent_voters_warning(names: list[str]) -> str:
@@ -110,7 +110,7 @@ def _leads(answer: RaftMember) -> bool:
 def _name(parts: Parts, node_id: str) -> str:
     if (node := parts.view.node(node_id)) is not None:
         return node.meta.name
-    return next((each.name for each in parts.identity.membership.nodes if each.node_id == node_id), node_id)
+    return next((node.name for node in parts.identity.membership.nodes if node.node_id == node_id), node_id)
 
 
 async def _ask_voters(parts: Parts) -> dict[str, RaftMember]:

@@ -26,13 +26,13 @@ async def own_images(
     except RuntimeFailure as error:
         raise as_refusal(error) from error
     of_tenants: dict[str, list[objects.Image]] = {}
-    for each in known:
-        if each.meta.tenant:
-            of_tenants.setdefault(each.manifest_digest, []).append(each)
+    for known_image in known:
+        if known_image.meta.tenant:
+            of_tenants.setdefault(known_image.manifest_digest, []).append(known_image)
     rows: dict[tuple[str, str, str], LoadedImage] = {}  # by name, tenant and app
     for image in held:
         owners = of_tenants.get(image.manifest_digest, [])
-        rows.update(((each.meta.name, *scope_of(each)), image) for each in owners)
+        rows.update(((owner.meta.name, *scope_of(owner)), image) for owner in owners)
         if not owners or "@" not in image.name:
             rows[image.name, "", ""] = image
     reply = control.ListImagesReply(node_count=1)

@@ -72,7 +72,7 @@ class WebPageAgent:
 
     def _binding(self) -> _Binding | None:
         store = self._voter.store
-        host = next((each.web_page.host for each in store.table(objects.Cluster)), "")
+        host = next((cluster.web_page.host for cluster in store.table(objects.Cluster)), "")
         node = store.get(objects.Node, self._voter.identity.node_id)
         address = node.network.tunnel_address if node is not None else ""
         return _Binding(host, address) if host and address else None
@@ -113,7 +113,7 @@ class WebPageAgent:
                 name = spiffe_id(identity.cluster_id, page_frontends(cluster)[0])
                 identity_pem = workload_identity(open_authority(cluster, identity.cluster_key), name, signed_unix_ms)
             own = store.get(objects.Node, identity.node_id) or objects.Node()
-            providers = sorted(store.table(OidcProvider), key=lambda each: each.meta.name)
+            providers = sorted(store.table(OidcProvider), key=lambda provider: provider.meta.name)
             order = WebPageOrder(
                 host=place.host,
                 address=place.address,
@@ -122,9 +122,13 @@ class WebPageAgent:
                 identity_pem=identity_pem,
                 voters=sorted(
                     voters_of(store, partial(address_from, own, stretched=is_stretched(cluster))),
-                    key=lambda each: each.host != own.address,
+                    key=lambda voter: voter.host != own.address,
                 ),
-                logins=[link_of(store, identity, each) for each in providers if each.kind == OidcProvider.KIND_LOGIN],
+                logins=[
+                    link_of(store, identity, provider)
+                    for provider in providers
+                    if provider.kind == OidcProvider.KIND_LOGIN
+                ],
                 cluster_name=cluster.meta.name,
             )
             if order != sent:

@@ -55,7 +55,7 @@ def plan_grow_pools(
     reply = GrowPoolsReply(network=after.network, host_count_max=block_count(after.network))
     if after == before:
         return reply
-    pools = [IPv4Network(each) for each in (after.network.host_pool, after.network.vip_pool)]
+    pools = [IPv4Network(cidr) for cidr in (after.network.host_pool, after.network.vip_pool)]
     added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
     unasked: list[str] = []
     cut_off: dict[str, list[str]] = {}  # host names, by the network's description
@@ -68,15 +68,15 @@ def plan_grow_pools(
                 cut_off.setdefault(network_text(network), []).append(node.meta.name)
             elif any(pool.subnet_of(IPv4Network(network.cidr)) for pool in added):
                 hidden.setdefault(network_text(network), []).append(node.meta.name)
-    problems = [f"{names_text(names, 'hosts')} would be cut off from {each}" for each, names in cut_off.items()]
+    problems = [f"{names_text(names, 'hosts')} would be cut off from {cidr}" for cidr, names in cut_off.items()]
     if unasked:
         problems.append(f"the routes of {names_text(unasked, 'hosts')} are not known, for lack of an answer")
     if problems and not request.force:
         raise Refused(f"{'; '.join(problems)}; --force grows the pool all the same", Kind.CONFLICT)
     reply.warnings.extend(problems)
     reply.warnings.extend(
-        f"the part of {each} that lies in the pool is out of reach for {names_text(names, 'hosts')} now"
-        for each, names in hidden.items()
+        f"the part of {cidr} that lies in the pool is out of reach for {names_text(names, 'hosts')} now"
+        for cidr, names in hidden.items()
     )
     draft.update(after)
     return reply
@@ -93,7 +93,7 @@ def _larger(what: str, present: str, wanted: str) -> IPv4Network:
 
 
 def _is_private(pool: IPv4Network) -> bool:
-    return any(pool.subnet_of(each) for each in _PRIVATE)
+    return any(pool.subnet_of(cidr) for cidr in _PRIVATE)
 
 
 def _newly_covering(text: str, before: objects.NetworkSettings, pools: list[IPv4Network]) -> IPv4Network | None:
@@ -101,7 +101,7 @@ def _newly_covering(text: str, before: objects.NetworkSettings, pools: list[IPv4
     network = ip_network(text, strict=False)
     if not isinstance(network, IPv4Network):
         return None
-    if any(network.subnet_of(IPv4Network(each)) for each in (before.host_pool, before.vip_pool)):
+    if any(network.subnet_of(IPv4Network(cidr)) for cidr in (before.host_pool, before.vip_pool)):
         return None
     return next((pool for pool in pools if network.subnet_of(pool)), None)
 

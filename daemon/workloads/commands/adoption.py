@@ -52,9 +52,9 @@ def _begin_series(draft: Draft, volume: Volume) -> None:
 
 def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
     unused = [data for host, data in unused_data.all_unused(draft.store) if host.meta.id == node.meta.id]
-    unknown = [each for each in unused if draft.store.get(Volume, each.find.volume_id) is None]
-    found = [each for each in unused if each.find.volume_id == volume.meta.id]  # the others were set aside before
-    found = found or [each for each in unknown if (each.app, each.name) == (volume.app, volume.meta.name)]
+    unknown = [folder for folder in unused if draft.store.get(Volume, folder.find.volume_id) is None]
+    found = [folder for folder in unused if folder.find.volume_id == volume.meta.id]  # the others were set aside before
+    found = found or [folder for folder in unknown if (folder.app, folder.name) == (volume.app, volume.meta.name)]
     if not found and (aside := unused_data.set_aside(draft.store).get(volume.meta.id)):
         raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), aside)))
     for entry in entries_of_app(draft.store, volume.meta.tenant, volume.app):
@@ -63,7 +63,7 @@ def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
     if not found:
         raise Refused(f"{node.meta.name} has no unused data of volume {full_name(volume)}", Kind.NOT_FOUND)
     if len(found) > 1:
-        places = unused_data.places_text((node, each) for each in found)
+        places = unused_data.places_text((node, folder) for folder in found)
         raise _refusal(volume, f"there are several, in {places}; choose one from `fairway trash ls`")
     return found[0]
 

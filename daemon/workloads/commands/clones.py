@@ -12,7 +12,7 @@ from spec.volumes.storage import awaits_snapshot
 
 def is_cloning(volume: Volume) -> bool:
     """Returns whether the volume has a temporary snapshot, or waits for one."""
-    return any(each.clone_id for each in volume.snapshots) or (awaits_snapshot(volume) and not volume.removing)
+    return any(snapshot.clone_id for snapshot in volume.snapshots) or (awaits_snapshot(volume) and not volume.removing)
 
 
 def plan_clones(draft: Draft) -> None:
@@ -22,7 +22,7 @@ def plan_clones(draft: Draft) -> None:
 
 def _pass_snapshot(draft: Draft, clone: Volume) -> None:
     source = draft.store.get(Volume, clone.source.volume_id) or Volume()
-    snapshot = next((each for each in source.snapshots if each.id == clone.source.snapshot.id), None)
+    snapshot = next((snapshot for snapshot in source.snapshots if snapshot.id == clone.source.snapshot.id), None)
     if snapshot is None:  # it could not be taken, so the clone has never had data
         draft.edit(clone).removing = True
     elif snapshot.handle:
@@ -30,8 +30,8 @@ def _pass_snapshot(draft: Draft, clone: Volume) -> None:
 
 
 def _discard_unused(draft: Draft, source: Volume) -> None:
-    unfinished = (each for each in draft.store.table(Volume) if not each.created)
-    needed = {each.source.snapshot.id for each in unfinished}
+    unfinished = (volume for volume in draft.store.table(Volume) if not volume.created)
+    needed = {volume.source.snapshot.id for volume in unfinished}
     for snapshot in draft.edit(source).snapshots:
         if snapshot.clone_id and snapshot.handle and snapshot.id not in needed:
             snapshot.discard = True

@@ -19,9 +19,11 @@ def check_new_address(store: Store, new: ClusterAddress) -> None:
     store = unfiltered(store)
     if len(store.table(ClusterAddress)) >= ADDRESSES_MAX:
         raise Refused(f"there are {ADDRESSES_MAX} addresses already", Kind.EXHAUSTED)
-    for each in store.table(ClusterAddress):
-        if (each.ip, each.dns_name) == (new.ip, new.dns_name):
-            raise Refused(f"{new.ip or new.dns_name} belongs to the address {each.meta.name} already", Kind.CONFLICT)
+    for existing in store.table(ClusterAddress):
+        if (existing.ip, existing.dns_name) == (new.ip, new.dns_name):
+            raise Refused(
+                f"{new.ip or new.dns_name} belongs to the address {existing.meta.name} already", Kind.CONFLICT
+            )
     if not new.ip:
         return
     if refusal := floating_refusal(store, new.ip):

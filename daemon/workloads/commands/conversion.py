@@ -22,7 +22,7 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
     nodes = {node.meta.id: node for node in draft.store.table(Node)}
     require_level(draft, asked)
     beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))
-    due = [each for each in volume_and_slots(named, beside) if not each.removing and each.storage != asked]
+    due = [volume for volume in volume_and_slots(named, beside) if not volume.removing and volume.storage != asked]
     for volume in due:
         if why := _why_not(draft, volume, asked, nodes):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {why}", Kind.NOT_POSSIBLE)
@@ -48,7 +48,7 @@ def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node
         return "it has copies; deploy it without `copies` first, and wait until they are removed"
     if not volume.node_id:
         return ""
-    if names := ", ".join(each.name for each in listed_snapshots(volume)):
+    if names := ", ".join(snapshot.name for snapshot in listed_snapshots(volume)):
         return (
             f"its snapshots would be lost ({names}); export them, and remove them with `fairway volume snapshot --rm`"
         )

@@ -90,7 +90,7 @@ def _version_to_run(draft: Draft, service: objects.Service, *, waits: bool = Fal
     if not service.transition.HasField("kept_generation"):
         return service
     stored = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    due = unfinished_migrations({each.meta.name: each for each in stored if is_released(each)}, draft.tasks_of)
+    due = unfinished_migrations({other.meta.name: other for other in stored if is_released(other)}, draft.tasks_of)
     if (due or service.transition.retiring) and (kept := kept_version(draft.store, service)) is not None:
         return kept
     if due and not waits and (is_job(service.spec) or all_dependencies(service)):

@@ -26,18 +26,20 @@ _KEYS = {faults.PORTS: ("ports",), faults.FIXED: ("networks",), faults.POLICY: (
 
 def has_rules(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service adds firewall rules beyond those that the cluster itself assigns."""
-    return spec.HasField("policy") or bool(spec.fixed_addresses) or any(each.published for each in spec.ports)
+    return spec.HasField("policy") or bool(spec.fixed_addresses) or any(port.published for port in spec.ports)
 
 
 def sample_network(app: control.AppSpec, values: SafeValues | None = None) -> model.DesiredNetwork:
     """Returns the network of a host that runs one task of each service. Names stand for ids."""
     values = values or SafeValues(faults.PLANNER)
     frontends = []
-    for name in sorted(each for each in app.services if app.services[each].networks):
+    for name in sorted(name for name in app.services if app.services[name].networks):
         meta = objects.Meta(id=name, name=name, tenant=app.tenant or DEFAULT_TENANT)
         service = objects.Service(meta=meta, app=app.name, spec=app.services[name])
         frontends.append(
-            values.frontend(frontend_with(service, {each: f"{each}.id" for each in service.spec.networks}))
+            values.frontend(
+                frontend_with(service, {network_name: f"{network_name}.id" for network_name in service.spec.networks})
+            )
         )
     return _host_with(frontends)
 
@@ -76,19 +78,22 @@ def check_policies(policies: Mapping[int, objects.Policy]) -> None:
 
 def _host_with(frontends: Sequence[model.Frontend]) -> model.DesiredNetwork:
     tasks = [
-        model.LocalTask(each.service_id, task_address(number), each.networks, service_id=each.service_id)
-        for number, each in enumerate(frontends)
+        model.LocalTask(frontend.service_id, task_address(number), frontend.networks, service_id=frontend.service_id)
+        for number, frontend in enumerate(frontends)
     ]
-    network_ids = sorted({network_id for each in frontends for network_id in each.networks})
+    network_ids = sorted({network_id for frontend in frontends for network_id in frontend.networks})
     return model.DesiredNetwork(
         SAMPLE_CONFIG,
         SAMPLE_HOST,
-        frontends=[replace(each, vip=virtual_address(number)) for number, each in enumerate(frontends)],
+        frontends=[replace(frontend, vip=virtual_address(number)) for number, frontend in enumerate(frontends)],
         endpoints=[
             model.Endpoint(e.task_id, f"{e.task_id}.1", e.service_id, SAMPLE_HOST.node_id, e.address, True, e.networks)
             for e in tasks
         ],
-        networks=[model.NetworkInfo(each, number, each, "", "") for number, each in enumerate(network_ids, start=1)],
+        networks=[
+            model.NetworkInfo(network_id, number, network_id, "", "")
+            for number, network_id in enumerate(network_ids, start=1)
+        ],
         tasks=tuple(tasks),
     )
 
@@ -98,8 +103,8 @@ def _first_fault(desired: model.DesiredNetwork, unreadable: Mapping[str, str]) -
     names = NameIndex()
     index = DesiredIndex()
     firewall.search(desired, lambda: RulesetPlan("fwx0", "fwt*"), lambda _: None)
-    services = {each.service_id for each in desired.frontends}
-    if part := next((each for each in firewall.failed_parts(desired) if each.owner_id in services), None):
+    services = {frontend.service_id for frontend in desired.frontends}
+    if part := next((part for part in firewall.failed_parts(desired) if part.owner_id in services), None):
         return part, firewall.faults[part.owner_id]
     names.advance(desired, index, index.advance(desired))
     return next(((Part(owner_id), error) for owner_id, error in {**names.faults, **unreadable}.items()), None)

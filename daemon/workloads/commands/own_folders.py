@@ -21,7 +21,7 @@ def mount_warnings(permission: Permission, config: Config) -> list[str]:
     found = {
         str(folder): what
         for folder, what in (*_folders(config), *_folders(Config()))
-        if any(is_below(str(folder), each) or is_below(each, str(folder)) for each in paths)
+        if any(is_below(str(folder), path) or is_below(path, str(folder)) for path in paths)
     }
     if not found:
         return []

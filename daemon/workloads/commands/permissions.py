@@ -52,14 +52,14 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
     knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(draft.store))
     wanted.delegated = knowingly and not wanted.limit and not request.admins_only
     cluster = _cluster(draft.store)
-    same = [each for each in cluster.permissions if _identity(each) == _identity(wanted)]
+    same = [permission for permission in cluster.permissions if _identity(permission) == _identity(wanted)]
     if same and not request.admins_only and same[0].read_only <= wanted.read_only:
         return same[0]
     wanted.actor = actor
     wanted.since_unix_ms = draft.now_unix_ms
-    kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
+    kept = [permission for permission in cluster.permissions if _identity(permission) != _identity(wanted)]
     if request.admins_only:  # takes back one that was delegated
-        kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
+        kept = [existing for existing in kept if _identity(existing)[:-1] != _identity(wanted)[:-1]]
     set_permissions(draft, [*kept, wanted])
     if tenant:
         draft.require_feature_level(ACCESS_LEVEL)
@@ -95,7 +95,7 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
     wanted = _validated(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
     isolated = isolated_tenants(store)
-    leaving = [each for each in cluster.permissions if _matches(each, wanted, isolated)]
+    leaving = [permission for permission in cluster.permissions if _matches(permission, wanted, isolated)]
     if not leaving:
         what = " ".join(filter(None, [KIND_NAMES[wanted.kind], wanted.value]))
         raise Refused(
@@ -103,8 +103,11 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
             Kind.NOT_FOUND,
         )
     names = _names(store)
-    removed = [PermissionView(permission=each, node=names.get(each.node_id, each.node_id)) for each in leaving]
-    kept = [each for each in cluster.permissions if each not in leaving]
+    removed = [
+        PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
+        for permission in leaving
+    ]
+    kept = [permission for permission in cluster.permissions if permission not in leaving]
     set_permissions(draft, kept)
     return control.DisallowReply(removed=removed)
 
@@ -113,7 +116,7 @@ def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cl
     """Returns the cluster without the permissions of a removed host."""
     after = deepcopy(cluster)
     del after.permissions[:]
-    after.permissions.extend(each for each in cluster.permissions if each.node_id != node_id)
+    after.permissions.extend(permission for permission in cluster.permissions if permission.node_id != node_id)
     return after
 
 
@@ -121,8 +124,8 @@ def permission_views(store: Store) -> list[PermissionView]:
     """Returns all stored permissions, followed by those from the hosts' own configuration."""
     names = _names(store)
     found = [
-        PermissionView(permission=each, node=names.get(each.node_id, each.node_id))
-        for each in _cluster(store).permissions
+        PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
+        for permission in _cluster(store).permissions
     ]
     found.sort(key=lambda view: (view.permission.kind, view.permission.value, view.permission.app, view.node))
     for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
@@ -211,8 +214,17 @@ def _matches(permission: Permission, wanted: Permission, isolated: frozenset[str
     )
 
 
-def _identity(each: Permission) -> tuple[object, ...]:
-    return (each.kind, each.value, each.limit, each.node_id, each.tenant, each.app, each.service, each.delegated)
+def _identity(permission: Permission) -> tuple[object, ...]:
+    return (
+        permission.kind,
+        permission.value,
+        permission.limit,
+        permission.node_id,
+        permission.tenant,
+        permission.app,
+        permission.service,
+        permission.delegated,
+    )
 
 
 def _cluster(store: Store) -> objects.Cluster:

@@ -109,13 +109,13 @@ def _operator_fields(asked: objects.Policy) -> objects.Policy:
 
 def _warnings(store: Store, policy: objects.Policy) -> Iterator[str]:
     found = [frontend_of(store, service) for service in store.table(objects.Service)]
-    services = [frontend_value(each) for each in found if each is not None]
+    services = [frontend_value(service) for service in found if service is not None]
     value = policy_value(policy)
-    if not any(matches(value.selects, each) for each in services):
+    if not any(matches(value.selects, service) for service in services):
         yield f"policy {policy.meta.name} selects no service that is there now"
     for selector in dict.fromkeys(selectors(value)):
         seen = store is unfiltered(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
         if not seen:
             yield f"policy {policy.meta.name}: tenant {selector.tenant} needs a matching rule of its own"
-        elif not any(matches(selector, each) for each in services):
+        elif not any(matches(selector, service) for service in services):
             yield f"policy {policy.meta.name}: nothing that is there now is {selector}"

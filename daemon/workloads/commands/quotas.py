@@ -32,7 +32,7 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
     findings = Diagnostics()
     QUOTA.check(request.quota, KeyPath(findings))
     if findings.problems:
-        raise Refused("; ".join(f"quota of {request.tenant}: {each}" for each in findings.problems))
+        raise Refused("; ".join(f"quota of {request.tenant}: {problem}" for problem in findings.problems))
     for name in request.unbound:
         if name not in FIELDS:
             raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")

@@ -29,7 +29,7 @@ def plan_rebalance(
     if before is None:
         raise Refused("there is no cluster", Kind.NOT_POSSIBLE)
     after = deepcopy(before)
-    named = StoreView(store, lambda each: each if tenant_of(each) == tenant else None) if tenant else store
+    named = StoreView(store, lambda stored: stored if tenant_of(stored) == tenant else None) if tenant else store
     service = lookup.find_service(named, request.target) if request.target else None
     reply = control.RebalanceReply()
     if request.HasField("settings"):

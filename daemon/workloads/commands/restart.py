@@ -58,7 +58,10 @@ def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
 
 def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
     """Returns the dependency in `replaced` that makes this service restart too, or an empty string."""
-    return next((each.service for each in spec.depends_on if each.restart and each.service in replaced), "")
+    return next(
+        (dependency.service for dependency in spec.depends_on if dependency.restart and dependency.service in replaced),
+        "",
+    )
 
 
 def restart_service(draft: Draft, service: objects.Service) -> control.RestartReply:
@@ -77,13 +80,15 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
     after = _restarted(store, service, RESTARTED, draft.now_unix_ms)
     draft.update(after)
     of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    others = {each.meta.name: each for each in of_app if not (each.removing or each.stopped or is_job(each.spec))}
+    others = {other.meta.name: other for other in of_app if not (other.removing or other.stopped or is_job(other.spec))}
     replaced = {service.meta.name: None}
-    for each in dependencies_first({other: others[other].spec for other in others}):
-        if each not in replaced and (of := restarted_with(others[each].spec, replaced)):
-            draft.update(_restarted(store, others[each], f"{RESTARTED}, with {of}", draft.now_unix_ms, len(others)))
-            replaced[each] = None
-    with_it = "".join(f", and those of {each}" for each in list(replaced)[1:])
+    for service_name in dependencies_first({other: others[other].spec for other in others}):
+        if service_name not in replaced and (of := restarted_with(others[service_name].spec, replaced)):
+            draft.update(
+                _restarted(store, others[service_name], f"{RESTARTED}, with {of}", draft.now_unix_ms, len(others))
+            )
+            replaced[service_name] = None
+    with_it = "".join(f", and those of {service_name}" for service_name in list(replaced)[1:])
     return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}")
 
 

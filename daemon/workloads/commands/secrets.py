@@ -64,24 +64,26 @@ class AppFiles:
 
     def warnings(self, specs: Mapping[str, objects.ServiceSpec]) -> Iterator[str]:
         """Warns where a new generated secret may take the place of a password that a database has."""
-        fresh = [name for (_, name), each in self._versions.items() if each.generated and each.version == 1]
+        fresh = [name for (_, name), version in self._versions.items() if version.generated and version.version == 1]
         table = self.draft.store.table(objects.TaskFile)
         fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
         if not fresh:
             return
-        own = (each for each in table.grouped(_tenant_of, self.tenant) if each.app == self.app and not each.in_trash)
+        own = (file for file in table.grouped(_tenant_of, self.tenant) if file.app == self.app and not file.in_trash)
         dropped = {
-            each.meta.name for each in own if each.generated and (each.kind, each.meta.name) not in self._versions
+            file.meta.name for file in own if file.generated and (file.kind, file.meta.name) not in self._versions
         }
         for name in sorted(dropped):
             yield (
                 f"secret {fresh[0]} gets a new value, and {name} is no longer used; if a database has that password, "
                 f"keep it with `name: {name}`"
             )
-        volumes = {each.meta.name for each in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))}
+        volumes = {
+            volume.meta.name for volume in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))
+        }
         for name in sorted(specs) if not dropped else ():
             has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
-            if has_data and any(each.name in fresh for each in specs[name].container.files):
+            if has_data and any(file.name in fresh for file in specs[name].container.files):
                 yield (
                     f"service {name} has data and gets a newly generated secret; if that is the password "
                     "of its database, change it there too"
@@ -147,11 +149,16 @@ class AppFiles:
         newest = versions[-1]
         services = self.draft.store.table(objects.Service)
         if newest.app == self.app:
-            own = [] if newest.generated else [each for each in versions if each.app == self.app]
-            specs = (each.spec for each in services.by("app", (self.tenant, self.app)) if not each.removing)
+            own = [] if newest.generated else [version for version in versions if version.app == self.app]
+            specs = (service.spec for service in services.by("app", (self.tenant, self.app)) if not service.removing)
             mounted = {mount.file_id for spec in specs for mount in all_files(spec)}
-            return next((each for each in reversed(own) if each.meta.id in mounted), newest)
-        users = (user for each in versions if each.app != self.app for user in services.grouped(files_of, each.meta.id))
+            return next((service for service in reversed(own) if service.meta.id in mounted), newest)
+        users = (
+            user
+            for version in versions
+            if version.app != self.app
+            for user in services.grouped(files_of, version.meta.id)
+        )
         if newest.app and not newest.generated and not any(users):
             return None
         whose = f"of app {newest.app}" if newest.app else "an operator's"
@@ -178,9 +185,9 @@ def plan_create_file(
         raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
     if request.new_version and newest is None:
         files = (
-            each for each in draft.store.table(objects.TaskFile) if (each.meta.tenant, each.kind) == (tenant, kind)
+            file for file in draft.store.table(objects.TaskFile) if (file.meta.tenant, file.kind) == (tenant, kind)
         )
-        of_apps = sorted({each.meta.name for each in files if each.meta.name == f"{each.app}_{name}"})
+        of_apps = sorted({file.meta.name for file in files if file.meta.name == f"{file.app}_{name}"})
         hint = f" (did you mean {' or '.join(of_apps[:2])}?)" if of_apps else ""
         raise Refused(f"there is no {word} {name}{hint}; `fairway {word} create` makes it", Kind.NOT_FOUND)
     if newest is not None and newest.app and not newest.generated:
@@ -226,7 +233,7 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     moved = []
     # The name may have been another app's before, whose services must not get the present owner's value.
     versions = versions_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
-    foreign = {each.meta.id for each in versions if each.app != file.app}
+    foreign = {version.meta.id for version in versions if version.app != file.app}
     users = [
         service
         for service in draft.store.table(objects.Service)

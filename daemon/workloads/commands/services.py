@@ -102,7 +102,9 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     mark_removing(draft, services)
     if request.volumes:
         anonymous = anonymous_volumes.of_app(draft, *key)
-        unowned = (each for each in anonymous if each.anonymous.service not in names or each.anonymous.files_digest)
+        unowned = (
+            volume for volume in anonymous if volume.anonymous.service not in names or volume.anonymous.files_digest
+        )
         for volume in (*store.table(objects.Volume).by("app", key), *unowned):
             if not (volume.removing or in_trash(volume) or volume.meta.name in request.kept_volumes):
                 mark_removed(draft, draft.edit(volume), cause, entry_id(removal_of(app), volume.meta.id))
@@ -112,7 +114,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
 def app_trash_id(draft: Draft, request: control.RemoveAppRequest) -> str:
     """Returns the id under which the drafted removal puts data into the trash; empty if it has none for it."""
     app = _app_or_its_volumes(draft.store, request)
-    has_named = any(added_entry_id(draft, each) for each in draft.changed(objects.Volume))
+    has_named = any(added_entry_id(draft, volume_id) for volume_id in draft.changed(objects.Volume))
     return removal_of(app) if has_named or anonymous_volumes.of_app(draft, app.meta.tenant, app.meta.name) else ""
 
 

@@ -79,7 +79,7 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
     """Adds a volume without an app to the draft. Raises Refused."""
     if problem := part_name_problem(name):
         raise Refused(f"volume {problem}")
-    if any(each.meta.tenant == tenant and external_name(each) == name for each in draft.volumes()):
+    if any(volume.meta.tenant == tenant and external_name(volume) == name for volume in draft.volumes()):
         raise Refused(f"there is a volume {name} already", Kind.CONFLICT)
     check_volumes(draft.store, tenant, 1)
     meta = objects.Meta(id=draft.new_id(), name=name, tenant=tenant, created_unix_ms=draft.now_unix_ms, format=1)
@@ -89,10 +89,10 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
 def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
     """Removes a network, or a volume with its data. Raises Refused: NOT_FOUND, or NOT_POSSIBLE while it is in use."""
     parts = _parts(caller_view(draft.store), asked)
-    part = next((each for each in parts if each.app == NO_APP and each.meta.name == asked.name), None)
+    part = next((part for part in parts if part.app == NO_APP and part.meta.name == asked.name), None)
     if part is None:
         owner = next(
-            (each.app for each in parts if asked.name in (external_name(each), f"{each.app}/{each.meta.name}")), ""
+            (part.app for part in parts if asked.name in (external_name(part), f"{part.app}/{part.meta.name}")), ""
         )
         hint = f"; it belongs to app {owner}, and goes with that: `fairway rm {owner} --volumes`" if owner else ""
         raise Refused(f"there is no {_word(asked)} {asked.name!r} of its own{hint}", Kind.NOT_FOUND)

@@ -22,35 +22,39 @@ from spec.selection import with_dependencies
 def plan_stop(draft: Draft, request: ServicesRequest) -> list[str]:
     """Returns the names of the services. Raises Refused."""
     _, services = _find(draft, request)
-    running = [each for each in services if not each.stopped]
+    running = [service for service in services if not service.stopped]
     for service in map(draft.edit, running):
         service.stopped, service.stopped_generation = True, service.generation
         service.scheduled_to_unix_ms = service.next_run_unix_ms = 0
-    return [each.meta.name for each in services]
+    return [service.meta.name for service in services]
 
 
 def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
     """Returns the names of the services, and of the dependencies that start with them. As in Compose, a task that has
     ended for good starts too, unless it is a migration that has completed. Raises Refused."""
     app, services = _find(draft, request)
-    specs = [each.spec for each in services_of(draft.store, app).values()]
-    for service in (each for each in services if not is_job(each.spec)):
+    specs = [service.spec for service in services_of(draft.store, app).values()]
+    for service in (service for service in services if not is_job(service.spec)):
         for task in draft.tasks_of(service.meta.id):
             is_over = wanted(task) and ended(task) and not kept(task) and next_restart(task, 0) is None
             if is_over and not (done_well(task) and is_awaited(service.meta.name, specs)):
                 stop_task(draft, task, "")
                 draft.edit(service).stopped_generation = service.stopped_generation or service.generation
-    return sorted({*start_with_dependencies(draft, services), *(each.meta.name for each in services)})
+    return sorted({*start_with_dependencies(draft, services), *(service.meta.name for service in services)})
 
 
 def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[str]:
     """Starts the stopped ones among these services of one app and their dependencies. Returns their names."""
     of_app = draft.store.table(Service).by("app", (services[0].meta.tenant, services[0].app))
-    needed = with_dependencies({each.meta.name: each.spec for each in of_app}, [each.meta.name for each in services])
-    stopped = [each for each in of_app if each.meta.name in needed and each.stopped and not each.removing]
+    needed = with_dependencies(
+        {service.meta.name: service.spec for service in of_app}, [service.meta.name for service in services]
+    )
+    stopped = [
+        service for service in of_app if service.meta.name in needed and service.stopped and not service.removing
+    ]
     for service in stopped:
         mark_started(draft.edit(service), draft.now_unix_ms)
-    return [each.meta.name for each in stopped]
+    return [service.meta.name for service in stopped]
 
 
 def mark_started(service: Service, now_unix_ms: int) -> None:

@@ -63,7 +63,7 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
 def unmounted_warnings(store: Store, volume: objects.Volume) -> Iterator[str]:
     """Warns if the volume's app mounts only other volumes, as after a mistake in the name."""
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
-    mounted = sorted({name for each in services for name in named_volumes(each.spec)})
+    mounted = sorted({name for service in services for name in named_volumes(service.spec)})
     if mounted and is_named(volume) and not any(users_of(Draft(store, 0, str), volume)):
         yield f"no service mounts {full_name(volume)}; the app uses {names_text(mounted, 'volumes')}"
 
@@ -124,7 +124,9 @@ def host_for(draft: Draft, volume: objects.Volume) -> str:
     }
     if not ready:
         raise Refused("no host takes new volumes now; `fairway host ls` shows them", Kind.NOT_POSSIBLE)
-    near = {each.node_id for each in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
+    near = {other.node_id for other in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
     counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
-    full = {each for each, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
-    return min(ready, key=lambda each: (each in full, each not in near, counts[each], ready[each].meta.name))
+    full = {node_id for node_id, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
+    return min(
+        ready, key=lambda node_id: (node_id in full, node_id not in near, counts[node_id], ready[node_id].meta.name)
+    )

@@ -112,7 +112,9 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
 
 
 def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
-    known = {each.name: each for each in listed_snapshots(volume) if each.handle and not each.discard}
+    known = {
+        snapshot.name: snapshot for snapshot in listed_snapshots(volume) if snapshot.handle and not snapshot.discard
+    }
     if name not in known:
         have = ", ".join(known) or "none"
         raise Refused(f"volume {full_name(volume)} has no snapshot {name!r}; it has {have}", Kind.NOT_FOUND)
@@ -160,7 +162,7 @@ def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
 
 
 def check_new_snapshot(volume: Volume, name: str) -> None:
-    if any(each.name == name for each in listed_snapshots(volume)):
+    if any(snapshot.name == name for snapshot in listed_snapshots(volume)):
         raise Refused(f"volume {full_name(volume)} has a snapshot {name} already", Kind.CONFLICT)
     if len(listed_snapshots(volume)) >= SNAPSHOTS_MAX:
         raise Refused(f"volume {full_name(volume)} has {SNAPSHOTS_MAX} snapshots; remove one first", Kind.EXHAUSTED)
@@ -247,7 +249,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     if not lost:
         group.begin_move(target, drain=False)
     elif any(
-        claims.is_leased(each) and DriverCapability.ATTACH in capabilities(each.storage) for each in group.volumes
+        claims.is_leased(member) and DriverCapability.ATTACH in capabilities(member.storage) for member in group.volumes
     ):
         raise _refusal(volume, "cannot move before its lease has run out: two hosts would damage its file system")
     elif force:
@@ -312,7 +314,9 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield f"{full_name(volume)}: {format_driver(volume.storage)}; {format_state(volume) or 'ready'}"
     if is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
-    yield from (f"Next step: {each.advice}." for each in volume.problems if each.kind in ("went-back", "started-anew"))
+    yield from (
+        f"Next step: {problem.advice}." for problem in volume.problems if problem.kind in ("went-back", "started-anew")
+    )
     yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)
@@ -339,13 +343,13 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         how = "being removed" if copy.discard else how + (f": {copy.problem}" if copy.problem else "")
         yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {how}."
     if snapshots := listed_snapshots(volume):
-        yield f"Snapshots: {', '.join(each.name for each in snapshots)}."
+        yield f"Snapshots: {', '.join(snapshot.name for snapshot in snapshots)}."
     if earlier := [
-        each for each in entries_of_app(store, volume.meta.tenant, volume.app) if each.name == volume.meta.name
+        entry for entry in entries_of_app(store, volume.meta.tenant, volume.app) if entry.name == volume.meta.name
     ]:
         listed = [
-            f"{each.id} ({each.terms.reason}, on {names.get(each.volume.node_id, 'a removed host')})"
-            for each in earlier
+            f"{entry.id} ({entry.terms.reason}, on {names.get(entry.volume.node_id, 'a removed host')})"
+            for entry in earlier
         ]
         yield f"The trash has other data of it: {names_text(listed, 'entries')}."
     if volume.HasField("failover"):

@@ -22,11 +22,11 @@ BRIDGE = "bridge"
 def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
     """Returns the app with each built-in network turned into its `network_mode`, and warnings; the same app if it
     names none. Raises Refused if a service combines `host` or `none` with other networks."""
-    named = {key: each.shared_name or key for key, each in app.networks.items() if each.external}
+    named = {key: network.shared_name or key for key, network in app.networks.items() if network.external}
     named = {key: name for key, name in named.items() if name in (HOST, NONE, BRIDGE)}
     if not named:
         return app, []
-    created = {external_name(each) for each in store.table(objects.Network) if each.meta.tenant == tenant}
+    created = {external_name(network) for network in store.table(objects.Network) if network.meta.tenant == tenant}
     warnings = [
         f"networks.{key} is the cluster's network named {name}, not Docker's; for that, write `network_mode: {name}`"
         for key, name in sorted(named.items())

@@ -18,20 +18,24 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
     ask = HostAccess(EXPORT)
     askers = (Requester.deploying(store, tenant, app.name, name) for name in names)
-    if lacking := [each for each in askers if not may_export(store, each)]:
-        problems = [f"  service {each.service} wants to {ask.description}" for each in lacking]
-        commands = [f"  {ask.command(each)}" for each in lacking]
+    if lacking := [asker for asker in askers if not may_export(store, asker)]:
+        problems = [f"  service {requester.service} wants to {ask.description}" for requester in lacking]
+        commands = [f"  {ask.command(requester)}" for requester in lacking]
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
     services = unfiltered(store).table(objects.Service)
-    count = len(names) + sum((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(has_export))
+    count = len(names) + sum(
+        (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(has_export)
+    )
     if names and count > EXPORTS_MAX:
         raise Refused(f"the cluster would have {count} exports; the limit is {EXPORTS_MAX}", Kind.EXHAUSTED)
     for name in sorted(app.services) if count else ():
         if _takes_gateway_port(app.services[name]):
             with about(("services", name, "ports")):
                 raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
-    if names and any((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(_publishes)):
+    if names and any(
+        (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes)
+    ):
         raise Refused(f"exports need port {GATEWAY_PORT}, but another app publishes it", Kind.CONFLICT)
 
 

@@ -71,7 +71,7 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
     problems = []
     commands = []
     for what, kind, asked in kinds:
-        present, known = (_called(each.table(kind), tenant) for each in (store, caller_view(store)))
+        present, known = (_called(view.table(kind), tenant) for view in (store, caller_view(store)))
         missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
         if not missing:
             continue

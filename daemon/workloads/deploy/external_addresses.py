@@ -24,7 +24,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
     wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
     if not wanted:
         return
-    of_cluster = {each.ip for each in unfiltered(store).table(ClusterAddress)}
+    of_cluster = {address.ip for address in unfiltered(store).table(ClusterAddress)}
     for text, name in wanted.items():
         if refusal := floating_refusal(store, text):
             raise Refused(f"service {name}: {refusal}")
@@ -42,8 +42,8 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     of_app = Requester.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
         asker = replace(of_app, service=name)
-        limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
-        if not is_strict(store) and not asker.is_strict and not any(applies(each, asker, "") for each in limits):
+        limits = (permission for permission in permissions_of(store) if permission.kind == ADDRESS and permission.limit)
+        if not is_strict(store) and not asker.is_strict and not any(applies(limit, asker, "") for limit in limits):
             continue
         deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
         for ask in _not_allowed(store, asker, app.services[name]):

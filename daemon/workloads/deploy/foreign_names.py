@@ -34,16 +34,16 @@ def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> It
 def _parts(store: Store, specs: Iterable[objects.ServiceSpec]) -> Iterator[tuple[str, str, str]]:
     """Yields the kind, name and app of each stored file, external volume and external network in use."""
     for spec in specs:
-        for file in filter(None, (store.get(objects.TaskFile, each.file_id) for each in all_files(spec))):
+        for file in filter(None, (store.get(objects.TaskFile, file.file_id) for file in all_files(spec))):
             yield format_file_kind(file.kind), file.meta.name, file.app
         kinds: Any = (objects.Volume, spec.external_volumes), (objects.Network, spec.external_networks)
         for kind, ids in kinds:
-            for part in filter(None, (store.get(kind, each) for each in ids.values())):
+            for part in filter(None, (store.get(kind, part_id) for part_id in ids.values())):
                 yield kind.__name__.lower(), external_name(part), part.app
 
 
 def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
-    grants = (grant for each in grants_in(store) for grant in each)
+    grants = (grant for account_grants in grants_in(store) for grant in account_grants)
     return any(grant.app and grant.tenant == tenant and covers_app(grant.app, app) for grant in grants)
 
 

@@ -47,8 +47,8 @@ def image_finder(draft: Draft, app: control.AppSpec, pins: Pins, to_build: Colle
     for name in sorted({image for _, image, _, _ in _images(app)}.intersection(pins.digests)):
         digest = pins.digests[name]
         own = image_of_digest(store, scopes, digest)
-        others = (each for each in caller_view(store).table(objects.Image).by("manifest", digest))
-        image = own or next((each for each in others if pins.renames and each.meta.tenant == tenant), None)
+        others = (image for image in caller_view(store).table(objects.Image).by("manifest", digest))
+        image = own or next((other for other in others if pins.renames and other.meta.tenant == tenant), None)
         if image is None or is_project_files(image.meta.name):
             raise Refused(f"image {name} ({digest[:80]}) is no longer in the cluster; deploy again", Kind.NOT_FOUND)
         named = find_image(store, scopes[:1] if name in pins.own else scopes, name)

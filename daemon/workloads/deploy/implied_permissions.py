@@ -62,14 +62,14 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Missi
     permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
     nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
-    for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
-        own = required_access(app.services[each].container)
-        wanted = constraints.parse_all(app.services[each].constraints)
+    for service_name in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
+        own = required_access(app.services[service_name].container)
+        wanted = constraints.parse_all(app.services[service_name].constraints)
         nodes = [
             node
             for node in nodes
             if constraints.first_refusal(wanted, node) is None
-            and not denied_on_node(node, own, replace(asker, service=each), permissions)
+            and not denied_on_node(node, own, replace(asker, service=service_name), permissions)
         ] or nodes
     lacking = {ask for node in nodes for ask in denied_on_node(node, asked, asker, permissions)}
     deployed = deployed_specs(store, asker)
@@ -80,9 +80,9 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Missi
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
-    for each in implied_lacking(store, app, name):
+    for missing in implied_lacking(store, app, name):
         asker = Requester.deploying(store, app.tenant, app.name, name)
-        yield f"it wants to {each.ask.description}; a new service would need `{each.ask.command(asker)}`"
+        yield f"it wants to {missing.ask.description}; a new service would need `{missing.ask.command(asker)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
@@ -102,7 +102,7 @@ def check_debug(store: Store, task: objects.Task) -> None:
 
 def deployed_specs(store: Store, asker: Requester) -> Specs:
     services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
-    return {each.meta.name: each.spec for each in services if not each.removing}
+    return {service.meta.name: service.spec for service in services if not service.removing}
 
 
 def implied_access(
@@ -113,7 +113,9 @@ def implied_access(
     found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
     receiver = log_receivers.receiver_of(container.logging)
     if receiver is not None and (address := address_in(receiver.host)) is not None:
-        owned = (each for node in store.table(objects.Node) for each in (node.address, *node.description.addresses))
+        owned = (
+            address for node in store.table(objects.Node) for address in (node.address, *node.description.addresses)
+        )
         # The host dials the receiver, and it reaches the tasks of all tenants.
         pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
         if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):

@@ -42,37 +42,43 @@ class Order:
 
     def __post_init__(self) -> None:
         stored = self.draft.store.table(Service).by("app", key_of(self.app))
-        self._before = {each.meta.name: each for each in stored if not (each.removing or each.spec.job.once)}
-        drafted = self._before | {each.meta.name: each for each in filter(None, self.draft.changed(Service).values())}
-        self._staying = {name: each for name, each in drafted.items() if is_released(each) and name not in self.dropped}
-        self._leaving = {name: each for name, each in self._before.items() if name not in self._staying}
-        self._needs = needs_of((name, each.spec) for name, each in self._staying.items())
+        self._before = {
+            service.meta.name: service for service in stored if not (service.removing or service.spec.job.once)
+        }
+        drafted = self._before | {
+            service.meta.name: service for service in filter(None, self.draft.changed(Service).values())
+        }
+        self._staying = {
+            name: service for name, service in drafted.items() if is_released(service) and name not in self.dropped
+        }
+        self._leaving = {name: service for name, service in self._before.items() if name not in self._staying}
+        self._needs = needs_of((name, service.spec) for name, service in self._staying.items())
         self._migrations = migrations_of(self._staying)
         self._unfinished = unfinished_migrations(self._staying, self.draft.tasks_of)
         self._needed_to_migrate = self._migrations.union(
-            *(dependencies_of(each, self._needs) for each in self._migrations)
+            *(dependencies_of(migration, self._needs) for migration in self._migrations)
         )
         self._releases = releases_of(self.draft.store, self.app)
-        has_served = any(each.state == Release.STATE_DONE for each in self._releases) or any(
+        has_served = any(release.state == Release.STATE_DONE for release in self._releases) or any(
             has_completed(self._before[name], self.draft.tasks_of(self._before[name].meta.id))
             for name in migrations_of(self._before)
         )
         self._holds_code = not self.is_rollback and (has_served or bool(self.app.starting))
-        self._starting = {name for name, each in self._staying.items() if self._is_starting(each)}
+        self._starting = {name for name, service in self._staying.items() if self._is_starting(service)}
 
     def plan(self) -> None:
         draft = self.draft
         for before in self._before.values():
             self._let_finish(before)
-        retiring = {name: self._retire(each) for name, each in self._leaving.items() if self._must_stay(each)}
-        mark_removing(draft, [each for name, each in self._leaving.items() if name not in retiring])
-        staying = {name: draft.edit(each) for name, each in sorted(self._staying.items())}
+        retiring = {name: self._retire(service) for name, service in self._leaving.items() if self._must_stay(service)}
+        mark_removing(draft, [service for name, service in self._leaving.items() if name not in retiring])
+        staying = {name: draft.edit(service) for name, service in sorted(self._staying.items())}
         for name, service in staying.items():
             if name in self.named:
                 self._keep_version(service)
                 self._wait_for_migrations(service)
                 self._wait_for_predecessors(service)
-        published = {name: as_published(each) for name, each in self._before.items()}
+        published = {name: as_published(service) for name, service in self._before.items()}
         hold_ports(published, staying | retiring, self._starting)
         for giver, taker in hold_routes(published, staying | retiring, self._starting):
             self._start_after(staying[giver], taker)
@@ -112,7 +118,7 @@ class Order:
 
     def _must_stay(self, service: Service) -> bool:
         """Returns whether a service that the release lacks is still needed."""
-        if service.stopped or any(_excludes(service.spec, each.spec) for each in self._staying.values()):
+        if service.stopped or any(_excludes(service.spec, other.spec) for other in self._staying.values()):
             return False
         tasks = self.draft.tasks_of(service.meta.id)
         if runs_once(self.draft, service) or service.skipped:
@@ -170,15 +176,15 @@ class Order:
         if not self._holds_code or name not in self._starting or name in self._needed_to_migrate:
             return
         is_new = transition.HasField("kept_generation") and not transition.kept_generation
-        for migration in (self._staying[each] for each in sorted(self._unfinished - self._needs[name])):
+        for migration in (self._staying[service_name] for service_name in sorted(self._unfinished - self._needs[name])):
             if _has_same_image(service, migration) and (not is_new or self._had_image(migration)):
                 transition.depends_on.add(service=migration.meta.name, condition=Dependency.CONDITION_COMPLETED)
                 self._needs[name].add(migration.meta.name)
 
     def _had_image(self, migration: Service) -> bool:
         """Returns whether a migration of an earlier release has worked with an image of that repository."""
-        earlier = (each for release in self._releases for each in release.services.values() if each.completed)
-        return any(_repository(each.spec) == _repository(migration.spec) for each in earlier)
+        earlier = (service for release in self._releases for service in release.services.values() if service.completed)
+        return any(_repository(version.spec) == _repository(migration.spec) for version in earlier)
 
     def _wait_for_predecessors(self, service: Service) -> None:
         """Makes a service wait for the services that it replaces.
@@ -191,8 +197,10 @@ class Order:
         gained = _held_alone(service.spec) - _held_alone(before.spec)
         if is_job(service.spec) or name in self._migrations:
             gained = set()
-        servers = (each for each in self._leaving.values() if not (is_job(each.spec) or runs_once(self.draft, each)))
-        found = {each.meta.name for each in servers if gained & _held_alone(each.spec)}
+        servers = (
+            other for other in self._leaving.values() if not (is_job(other.spec) or runs_once(self.draft, other))
+        )
+        found = {server.meta.name for server in servers if gained & _held_alone(server.spec)}
         for old in self._leaving.values():
             if name not in self._before and _is_same_job(old.spec, service.spec):
                 found.add(old.meta.name)
@@ -245,4 +253,4 @@ def _excludes(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 
 def _addresses(spec: ServiceSpec) -> set[str]:
-    return {*spec.floating_addresses, *(each for fixed in spec.fixed_addresses.values() for each in fixed.values)}
+    return {*spec.floating_addresses, *(value for fixed in spec.fixed_addresses.values() for value in fixed.values)}

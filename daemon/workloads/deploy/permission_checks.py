@@ -44,7 +44,7 @@ def check_earlier_versions(store: Store, app: control.AppSpec, running: Mapping[
 
     def needs_more(name: str) -> bool:
         has = required_access(running[name].spec.container) if name in running else ()
-        return any(each not in has for each in required_access(app.services[name].container))
+        return any(access not in has for access in required_access(app.services[name].container))
 
     check_permissions(store, app, list(filter(needs_more, app.services)), "roll back")
 
@@ -65,10 +65,10 @@ def check_permissions(
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.description}")
             allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
-        for each in implied_lacking(store, app, name):
-            if not each.tolerated:
-                missing.append(f"service {name} wants to {each.ask.description}")
-                allowing.append((each.ask, asker, ""))
+        for missing_permission in implied_lacking(store, app, name):
+            if not missing_permission.tolerated:
+                missing.append(f"service {name} wants to {missing_permission.ask.description}")
+                allowing.append((missing_permission.ask, asker, ""))
     if not missing:
         return
     commands = [
@@ -76,12 +76,12 @@ def check_permissions(
         for ask, asker, node in allowing
         if not any(covers(other, ask) and other != ask and place == node for other, _, place in allowing)
     ]
-    lines = ["no host allows this yet:", *(f"  {each}" for each in missing[:SHOWN_MAX])]
+    lines = ["no host allows this yet:", *(f"  {line}" for line in missing[:SHOWN_MAX])]
     if len(missing) > SHOWN_MAX:
         lines.append(f"  and {len(missing) - SHOWN_MAX} more")
     lines += [
         f"to allow this, run the following and {command} again:",
-        *(f"  {each}" for each in list(dict.fromkeys(commands))[:SHOWN_MAX]),
+        *(f"  {line}" for line in list(dict.fromkeys(commands))[:SHOWN_MAX]),
     ]
     raise Refused("\n".join(lines), Kind.DENIED)
 
@@ -127,7 +127,9 @@ def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterato
     asked = [ask for ask in required_access(app.services[name].container) if ask.kind in LIMITED]
     if not asked or (asker := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
         return
-    decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
+    decided = {
+        permission.kind for permission in permissions_of(store) if applies(permission, asker, permission.node_id)
+    }
     for ask in asked:
         if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
             yield f"it may {ask.description}, as may every service until `fairway allow limit {KIND_NAMES[ask.kind]}`"

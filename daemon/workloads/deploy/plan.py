@@ -142,7 +142,7 @@ def _check_part(draft: Draft, app: control.AppSpec, only: Collection[str]) -> No
     if unknown := set(only).difference(app.services):
         raise Refused(f"app {app.name} has no service {min(unknown)[:64]!r}", Kind.NOT_FOUND)
     stored = draft.store.table(objects.Service).by("app", (app.tenant or DEFAULT_TENANT, app.name))
-    if len({*app.services, *(each.meta.name for each in stored)}) > SERVICES_MAX:
+    if len({*app.services, *(existing.meta.name for existing in stored)}) > SERVICES_MAX:
         raise Refused(
             f"app {app.name} may get more than {SERVICES_MAX} services; deploy the whole file", Kind.EXHAUSTED
         )
@@ -164,7 +164,7 @@ def _has_outside_data(app: control.AppSpec) -> bool:
     mounts = (mount for spec in app.services.values() for mount in spec.container.mounts if not mount.read_only)
     on_hosts = any(mount.kind in (objects.Mount.KIND_BIND, objects.Mount.KIND_REMOTE) for mount in mounts)
     volumes = app.volumes.values()
-    return on_hosts or any(each.external or each.driver_options or each.HasField("backup") for each in volumes)
+    return on_hosts or any(volume.external or volume.driver_options or volume.HasField("backup") for volume in volumes)
 
 
 @dataclass
@@ -241,7 +241,7 @@ class _Deploy:
 
     def _settle_origin(self, given: objects.Origin) -> None:
         services = self.store.table(objects.Service).by("app", self.key)
-        running = {each.meta.name: each.spec for each in services if is_released(each)}
+        running = {service.meta.name: service.spec for service in services if is_released(service)}
         known = self.stored_app.origin
         self.other_project = not same_project(known, given, running, self.whole.services)
         self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
@@ -250,7 +250,7 @@ class _Deploy:
         """Flags the reply if a different project changes or removes services. Only adding some is harmless."""
         harmless = (Change.UNCHANGED, Change.CREATE)
         self.reply.other_project = self.other_project and any(
-            each.action not in harmless for each in self.reply.changes
+            change.action not in harmless for change in self.reply.changes
         )
 
     def volumes(self) -> None:

@@ -35,7 +35,7 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
             for port in settled.services[name].ports:
                 if port.published_last:
                     choices = grants.choices(port)
-                    had = [each.published for each in before if _is_like(each, port, choices)]
+                    had = [existing.published for existing in before if _is_like(existing, port, choices)]
                     _settle(port, grants.allowed(port.protocol, [had] if again else choices), taken, nodes, again)
     for name in sorted(settled.services):
         for port in settled.services[name].ports:
@@ -83,7 +83,7 @@ def _settle(
 
 def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[range]) -> bool:
     same = (before.protocol, before.target, before.host_ip) == (port.protocol, port.target, port.host_ip)
-    return same and any(before.published in each for each in choices)
+    return same and any(before.published in choice for choice in choices)
 
 
 def _fixed_ports(app: control.AppSpec) -> Iterator[HostPort]:

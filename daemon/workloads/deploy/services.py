@@ -64,7 +64,7 @@ class ServiceChanges:
     def plan(self) -> None:
         self.draft.require_feature_level(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         stored = self.store.table(objects.Service).by("app", key_of(self.stored_app))
-        stored = [each for each in stored if not self.keeps_others or each.meta.name in self.app.services]
+        stored = [service for service in stored if not self.keeps_others or service.meta.name in self.app.services]
         known = {service.meta.name: service for service in stored}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file

@@ -33,15 +33,15 @@ def needs_other_hosts(service: objects.Service) -> bool:
 
 def concerns(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
     """Returns whether a fault is in these services' app, or in a policy whose failure blocks one of them."""
-    own = [each for each in services if tenant_of(each) == fault.meta.tenant]
+    own = [service for service in services if tenant_of(service) == fault.meta.tenant]
     if (policy := store.get(objects.Policy, fault.subject_id)) is None:
-        return any(each.app == fault.app for each in own)
+        return any(service.app == fault.app for service in own)
     selects = policy.selects
     return not policy.dry_run and any(
-        selects.app in ("", each.app)
-        and selects.service in ("", each.meta.name)
-        and all(each.meta.labels.get(name) == value for name, value in selects.labels.items())
-        for each in own
+        selects.app in ("", service.app)
+        and selects.service in ("", service.meta.name)
+        and all(service.meta.labels.get(name) == value for name, value in selects.labels.items())
+        for service in own
     )
 
 
@@ -68,7 +68,9 @@ def check_app_serving(
         (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))
     if reply.errors:
         reply.state = CheckServingReply.STATE_FAILED
-    elif refusing := [f"{each.meta.name}: {why}" for each in services if (why := why_without_primary(store, each))]:
+    elif refusing := [
+        f"{service.meta.name}: {why}" for service in services if (why := why_without_primary(store, service))
+    ]:
         reply.state = CheckServingReply.STATE_WAITING
         reply.errors.extend(refusing)
     elif any(map(needs_other_hosts, services)):
@@ -80,7 +82,7 @@ def check_app_serving(
 
 
 def _unfinished_steps(store: Store, services: Sequence[objects.Service]) -> Iterator[str]:
-    for service in (each for each in services if not each.skipped):
+    for service in (service for service in services if not service.skipped):
         if any(
             serving(task) and may_be_step(task) for task in store.table(objects.Task).by("service", service.meta.id)
         ):
@@ -94,8 +96,12 @@ def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> lis
     """Warns of the services whose names have two addresses for nginx although the file does not ask for IPv6."""
     table = store.table(objects.Task)
     tasks = [task for service in services for task in table.by("service", service.meta.id) if serving(task)]
-    networks = (store.get(objects.Network, each) for task in tasks if task.runs_nginx for each in task.networks)
-    of_nginx = {each.meta.id for each in filter(None, networks) if not (each.ipv6_wanted or each.ipv6_disabled)}
+    networks = (
+        store.get(objects.Network, network_id) for task in tasks if task.runs_nginx for network_id in task.networks
+    )
+    of_nginx = {
+        network.meta.id for network in filter(None, networks) if not (network.ipv6_wanted or network.ipv6_disabled)
+    }
     servers = (task for task in tasks if task.status.ipv6_only and not task.runs_nginx)
     return [
         f"service {name} listens only on IPv6, so nginx sees two servers for its name, and one failed request can "
@@ -139,6 +145,7 @@ def _check_hosts(
 def _proxy_failure(store: Store, nodes: Sequence[objects.Node]) -> str:
     shown = store.get(objects.Node, nodes[0].meta.id) or objects.Node()  # a tenant does not see its conditions
     why = next(
-        (each.message for each in shown.conditions if each.kind == PROXY), "an admin's `fairway doctor` says why"
+        (condition.message for condition in shown.conditions if condition.kind == PROXY),
+        "an admin's `fairway doctor` says why",
     )
     return f"the proxy does not work on {names_text(sorted(node.meta.name for node in nodes), 'hosts')}: {why}"

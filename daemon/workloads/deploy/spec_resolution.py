@@ -40,12 +40,12 @@ def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
 
 def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
     """Yields the message and name of each field in SETTLED_FIELDS that is set."""
-    yield from ((each, "sealed_environment") for each in holders_in(app) if each.sealed_environment)
+    yield from ((holder, "sealed_environment") for holder in holders_in(app) if holder.sealed_environment)
     for *steps, name in (path.split(".") for path in LEADER_FIELDS):
         messages: list[Message] = list(app.services.values())
         for step in steps:
             values = (getattr(message, step) for message in messages)
-            messages = [each for value in values for each in ([value] if isinstance(value, Message) else value)]
+            messages = [item for value in values for item in ([value] if isinstance(value, Message) else value)]
         yield from ((message, name) for message in messages if getattr(message, name))
 
 

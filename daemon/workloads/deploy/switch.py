@@ -24,8 +24,10 @@ def hold_ports(published: Services, services: Services, starting: Set[str]) -> N
     for service in services.values():
         service.transition.ClearField("kept_ports")
         service.transition.ClearField("awaited_ports")
-    staying = (each for each in services.values() if not each.transition.retiring)
-    wanted = {host_port(port): (each, port) for each in staying for port in each.spec.ports if is_balanced(port)}
+    staying = (service for service in services.values() if not service.transition.retiring)
+    wanted = {
+        host_port(port): (service, port) for service in staying for port in service.spec.ports if is_balanced(port)
+    }
     numbers = {key[:2] for key in wanted}
     for name in sorted(published.keys() & services.keys()):
         transition = services[name].transition
@@ -43,7 +45,7 @@ def hold_routes(published: Services, services: Services, starting: Set[str]) -> 
     """Holds all routes of the app together, so that no two take the same requests. Returns the names of each starting
     service that gives routes away, and of a starting one that gets new routes."""
     old = {name: published[name].spec.http if name in published else Http() for name in services}
-    new = {name: Http() if each.transition.retiring else each.spec.http for name, each in services.items()}
+    new = {name: Http() if service.transition.retiring else service.spec.http for name, service in services.items()}
     for service in services.values():
         service.transition.ClearField("kept_http")
     changed = sorted(name for name in services if old[name].routes != new[name].routes)
@@ -51,7 +53,9 @@ def hold_routes(published: Services, services: Services, starting: Set[str]) -> 
         return []
     if any(_guards(new[name]) - _guards(old[name]) for name in changed if old[name].routes):
         return []  # new code must not be reached without its protection
-    if any((port.protocol, port.published) in INGRESS_PORTS for each in services.values() for port in each.spec.ports):
+    if any(
+        (port.protocol, port.published) in INGRESS_PORTS for service in services.values() for port in service.spec.ports
+    ):
         return []
     for name in changed:
         services[name].transition.kept_http.CopyFrom(old[name])
@@ -62,9 +66,9 @@ def hold_routes(published: Services, services: Services, starting: Set[str]) -> 
 
 def awaited_by_routes(services: Iterable[Service], starting: Set[str]) -> Set[str]:
     """Returns the starting services that the new routes lead to, or all if the app will have no routes."""
-    staying = [each for each in services if each.spec.http.routes and not each.transition.retiring]
-    targets = (targets_of(route, each.meta.name) for each in staying for route in each.spec.http.routes)
-    return starting & {name for each in targets for _, name, _ in each} if staying else starting
+    staying = [service for service in services if service.spec.http.routes and not service.transition.retiring]
+    targets = (targets_of(route, service.meta.name) for service in staying for route in service.spec.http.routes)
+    return starting & {name for target in targets for _, name, _ in target} if staying else starting
 
 
 def protections_of(route: Route) -> set[str]:

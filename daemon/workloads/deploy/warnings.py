@@ -35,7 +35,7 @@ def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
 
 
 def _of_failover(store: Store, app: control.AppSpec) -> Iterator[str]:
-    names = sorted(name for name, each in app.volumes.items() if fails_over(each.storage))
+    names = sorted(name for name, volume in app.volumes.items() if fails_over(volume.storage))
     if names and (warning := few_voters_warning({node.meta.id: node for node in store.table(objects.Node)})):
         yield f"{'volume' if len(names) == 1 else 'volumes'} {names_text(names, 'volumes')}: {warning}"
 
@@ -44,12 +44,14 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
     """Warns that newly created volumes pin tasks to their host; later deploys do not repeat it. `changed` selects
     the services whose volumes can all be recreated, and so pin them only once modified."""
     tenant = app.tenant or DEFAULT_TENANT
-    mobile = {name for name, each in app.volumes.items() if fails_over(each.storage) or each.storage.driver == MEMORY}
+    mobile = {
+        name for name, volume in app.volumes.items() if fails_over(volume.storage) or volume.storage.driver == MEMORY
+    }
     named = {
         name: [
-            each
-            for each in named_volumes(spec)
-            if volume_of(store, tenant, app.name, spec, each) is None and each not in mobile
+            volume
+            for volume in named_volumes(spec)
+            if volume_of(store, tenant, app.name, spec, volume) is None and volume not in mobile
         ]
         for name, spec in sorted(app.services.items())
         if not is_global(spec)
@@ -124,7 +126,7 @@ def _without_a_name(spec: objects.ServiceSpec) -> list[str]:
 
 def _is_recreatable(spec: objects.ServiceSpec) -> bool:
     """Returns whether all of the service's volumes can be recreated from project files."""
-    named = [each for each in spec.container.mounts if each.kind == objects.Mount.KIND_VOLUME and each.source]
+    named = [mount for mount in spec.container.mounts if mount.kind == objects.Mount.KIND_VOLUME and mount.source]
     return all(mount.HasField("shipped") for mount in named)
 
 

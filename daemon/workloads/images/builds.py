@@ -50,6 +50,6 @@ def _may_take(store: Store, scope: ImageScope, name: str, app: str) -> bool:
     if shared is None:
         return True
     if shared.build.by_deploy:
-        return shared.build.app == app or all(each.meta.name != shared.build.app for each in store.table(objects.App))
+        return shared.build.app == app or all(other.meta.name != shared.build.app for other in store.table(objects.App))
     users = {user.partition("/")[0] for user in users_of(store, shared)}
     return app in users or shared.build.app == app or not (users or shared.build.app)

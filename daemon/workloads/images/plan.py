@@ -56,8 +56,8 @@ def plan_arrival(
     the whole tenant takes the place of those that apps have of this name. Raises Refused."""
     naming = _ImageNamer(draft, importer, replace_apps)
     stored = []
-    for each in {each.image.name: each for each in arrived}.values():
-        image = each.image
+    for new_image in {new_image.image.name: new_image for new_image in arrived}.values():
+        image = new_image.image
         content = objects.Image(
             meta=objects.Meta(name=image.name),
             manifest_digest=image.manifest_digest,
@@ -66,9 +66,9 @@ def plan_arrival(
             operating_system=image.operating_system,
             size_bytes=image.size_bytes,
             node_ids=[node_id],
-            index_digest=each.index_digest if each.index_digest != image.manifest_digest else "",
-            pulled_unix_ms=each.pulled_unix_ms,
-            build=each.build,
+            index_digest=new_image.index_digest if new_image.index_digest != image.manifest_digest else "",
+            pulled_unix_ms=new_image.pulled_unix_ms,
+            build=new_image.build,
             runs_nginx=image.runs_nginx,
         )
         if sum(map(len, image.volumes)) <= VOLUME_CHARACTERS_MAX:
@@ -129,7 +129,7 @@ class _ImageNamer:
                 self._put(scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False)
         if self._importer.untrusted and self._created:
             owner = self._importer.owner
-            if self._created + sum(tenant_of(each) == owner for each in self._store.table(objects.Image)) > NAMES_MAX:
+            if self._created + sum(tenant_of(image) == owner for image in self._store.table(objects.Image)) > NAMES_MAX:
                 raise Refused(
                     f"a tenant can have {NAMES_MAX} image names; remove some with `fairway image prune`", Kind.EXHAUSTED
                 )
@@ -251,8 +251,8 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
     """Tags an image and returns it under the new name. Raises Refused."""
     images = caller_view(draft.store).table(objects.Image)
     image = deepcopy(one_matching(images, request.image, importer.scopes[0].app))
-    shared = {each.manifest_digest for each in matching(images, request.image) if not each.app}
-    if image.app not in {"", *(each.app for each in importer.scopes)} and shared - {image.manifest_digest}:
+    shared = {image.manifest_digest for image in matching(images, request.image) if not image.app}
+    if image.app not in {"", *(scope.app for scope in importer.scopes)} and shared - {image.manifest_digest}:
         raise Refused(
             f"{request.image!r} is {min(shared)} for the tenant, and {image.manifest_digest} for app {image.app}: "
             "name one by its digest",

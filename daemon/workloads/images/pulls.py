@@ -107,7 +107,7 @@ class ImagePulls:
             raise Refused(str(error)) from error
         store = self._context.store
         async with self._name_lock(importer.scopes, name):
-            found = {each: find_image(store, importer.lookup(store, each), name) for each in importer.scopes}
+            found = {scope: find_image(store, importer.lookup(store, scope), name) for scope in importer.scopes}
             known = next(filter(None, found.values()), None)
             if not refresh:
                 lacking = tuple(scope for scope, image in found.items() if image is None)
@@ -210,7 +210,7 @@ class ImagePulls:
         if not importer.untrusted and importer.scopes == (SHARED,):
             return None
         store = self._context.store
-        scopes = {each for scope in importer.scopes for each in importer.lookup(store, scope)}
+        scopes = {found_scope for scope in importer.scopes for found_scope in importer.lookup(store, scope)}
         own = {
             image.manifest_digest
             for image in store.table(objects.Image)

@@ -103,7 +103,10 @@ def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryReques
     if known is None and says_nothing:
         return after
     if known is None:
-        if sum(each.meta.tenant == after.meta.tenant for each in draft.store.table(objects.Registry)) >= REGISTRIES_MAX:
+        if (
+            sum(registry.meta.tenant == after.meta.tenant for registry in draft.store.table(objects.Registry))
+            >= REGISTRIES_MAX
+        ):
             raise Refused(f"there are {REGISTRIES_MAX} registries already", Kind.EXHAUSTED)
         after.meta.id = draft.new_id()
         draft.create(after)

@@ -80,20 +80,24 @@ class ImageUpdates:
         found = await self._check_all(users, untrusted)
         for running, names in users.items():
             found[running].services.extend(sorted(names))
-        return [found[each] for each in sorted(found)]
+        return [found[key] for key in sorted(found)]
 
     async def _work(self) -> None:
         store = self._voter.store
         now_s = trio.current_time()
-        wanted = {each.meta.id: _running(store, each) for each in store.table(objects.Service).where(_wants_alert)}
+        wanted = {
+            service.meta.id: _running(store, service) for service in store.table(objects.Service).where(_wants_alert)
+        }
         images = set(wanted.values())
-        self._checked = {each: last for each, last in self._checked.items() if each in images and last[1] > now_s}
-        for each, update in (await self._check_all(images - self._checked.keys(), False)).items():
-            self._checked[each] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
-        self.of_services = {service_id: self._checked[each][0] for service_id, each in wanted.items()}
+        self._checked = {key: last for key, last in self._checked.items() if key in images and last[1] > now_s}
+        for key, update in (await self._check_all(images - self._checked.keys(), False)).items():
+            self._checked[key] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
+        self.of_services = {service_id: self._checked[key][0] for service_id, key in wanted.items()}
 
     async def _check_all(self, images: Iterable[_RunningImage], untrusted: bool) -> dict[_RunningImage, ImageUpdate]:
-        found = {each: ImageUpdate(image=each.image, tenant=each.tenant, running_digest=each.digest) for each in images}
+        found = {
+            image: ImageUpdate(image=image.image, tenant=image.tenant, running_digest=image.digest) for image in images
+        }
         async with trio.open_nursery() as nursery:
             for running, update in found.items():
                 nursery.start_soon(self._check, running, untrusted, update)

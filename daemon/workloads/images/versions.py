@@ -20,11 +20,14 @@ def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
     shape, version = own
     digits_max = len(str(version[0])) + DIGITS_MORE_MAX
     later = sorted(
-        (found[1], each)
-        for each in among
-        if (found := _parsed(each)) and found[0] == shape and found[1] > version and len(str(found[1][0])) <= digits_max
+        (found[1], candidate_tag)
+        for candidate_tag in among
+        if (found := _parsed(candidate_tag))
+        and found[0] == shape
+        and found[1] > version
+        and len(str(found[1][0])) <= digits_max
     )
-    same = [each for numbers, each in later if numbers[0] == version[0]]
+    same = [candidate_tag for numbers, candidate_tag in later if numbers[0] == version[0]]
     return same[-1] if same else "", later[-1][1] if len(later) > len(same) else ""
 
 

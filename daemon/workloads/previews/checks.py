@@ -28,19 +28,19 @@ def check_preview(store: Store, app: control.AppSpec) -> None:
     for name in sorted(app.services):
         spec = app.services[name]
         found = (*_of_hosts(spec), *_of_files(app, spec), *_of_routes(spec, taken))
-        problems += [f"service {name} {each}" for each in dict.fromkeys(found)]
+        problems += [f"service {name} {problem}" for problem in dict.fromkeys(found)]
     if problems:
         heading = "a preview cannot share anything with other apps; leave these out, or `!reset` them in an override:"
-        refuse_problems([f"  {each}" for each in problems], heading)
+        refuse_problems([f"  {problem}" for problem in problems], heading)
 
 
 def check_not_using_previews(store: Store, services: Iterable[objects.Service]) -> None:
     """Raises Refused if one of the services uses a network, volume, secret or config of a preview."""
     for service in services:
         parts = [
-            *(store.get(objects.Network, each) for each in service.spec.external_networks.values()),
-            *(store.get(objects.Volume, each) for each in service.spec.external_volumes.values()),
-            *(store.get(objects.TaskFile, each.file_id) for each in all_files(service.spec)),
+            *(store.get(objects.Network, network_id) for network_id in service.spec.external_networks.values()),
+            *(store.get(objects.Volume, volume_id) for volume_id in service.spec.external_volumes.values()),
+            *(store.get(objects.TaskFile, file.file_id) for file in all_files(service.spec)),
         ]
         for part in filter(None, parts):
             owner = store.table(objects.App).unique("name", (part.meta.tenant, part.app))

@@ -91,7 +91,7 @@ def _await(draft: Draft, app: App, services: Iterable[Service]) -> None:
         app.ClearField("restart")
         return
     app.restart.awaited.clear()
-    app.restart.awaited.update({each.meta.name: each.generation for each in services})
+    app.restart.awaited.update({service.meta.name: service.generation for service in services})
     app.restart.step_unix_ms = draft.now_unix_ms
 
 

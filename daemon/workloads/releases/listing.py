@@ -64,7 +64,7 @@ def _running(store: Store, releases: Sequence[Release], service: objects.Service
     tasks = () if is_job(service.spec) else store.table(objects.Task).by("service", service.meta.id)
     generations = {task.generation for task in tasks if alive(task) and assigned(task)}
     generations = generations or {service.transition.kept_generation or service.generation}
-    return sorted({release_number_of(releases, service, each) for each in generations}, reverse=True)
+    return sorted({release_number_of(releases, service, generation) for generation in generations}, reverse=True)
 
 
 def release_changes(before: Release, after: Release) -> control.PlanAppReply:
@@ -78,7 +78,7 @@ def release_changes(before: Release, after: Release) -> control.PlanAppReply:
         now = after.services.get(name)
         change = reply.changes.add(service=name)
         change.replicas_before, change.replicas_after = (
-            (each or ReleasedService()).spec.replicas for each in (was, now)
+            (released or ReleasedService()).spec.replicas for released in (was, now)
         )
         if was is None or now is None:
             change.action = Change.CREATE if was is None else Change.REMOVE

@@ -198,7 +198,7 @@ class Judge:
 
     def _could_start_at(self, service: objects.Service) -> int:
         """Returns when the release was made, or when the last dependency completed or became ready."""
-        others = filter(None, (self.services.get(each.service) for each in all_dependencies(service)))
+        others = filter(None, (self.services.get(dependency.service) for dependency in all_dependencies(service)))
         met = (
             task for other in others for task in _current_tasks(self.store, other) if done_well(task) or serving(task)
         )
@@ -216,8 +216,8 @@ class Judge:
         return not (at_work or ended(task) or serving(task)) and idle_ms > limit_ms
 
     def _failure(self, service: objects.Service, tasks: Sequence[objects.Task], history: Sequence[objects.Task]) -> str:
-        over = [each for each in history if ended(each) and each.generation == service.generation]
-        unhealthy = {each.slot for each in over if each.status.health == objects.HEALTH_UNHEALTHY}
+        over = [task for task in history if ended(task) and task.generation == service.generation]
+        unhealthy = {task.slot for task in over if task.status.health == objects.HEALTH_UNHEALTHY}
         for task in tasks:
             if serving(task) or done_well(task) or kept(task):
                 continue
@@ -226,7 +226,7 @@ class Judge:
             given_up = ended(task) and next_restart(task, 0) is None
             is_earlier = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # it gets one more try
             if given_up or (not is_earlier and task.attempt >= tries_max(service.spec, task.slot in unhealthy)):
-                last = max((each for each in over if each.slot == task.slot), key=age_key, default=task)
+                last = max((other for other in over if other.slot == task.slot), key=age_key, default=task)
                 return f"{task.meta.name}: {end_reason(last)}"
         return ""
 
@@ -236,9 +236,9 @@ class Judge:
         if not may_be_step(task) or task.meta.created_unix_ms < self.release.meta.created_unix_ms:
             return False
         tasks = self.store.table(objects.Task).by("service", service.meta.id)
-        earlier = [each for each in tasks if each.generation < task.generation and each.status.started_unix_ms]
+        earlier = [other for other in tasks if other.generation < task.generation and other.status.started_unix_ms]
         has_completed = any(map(ran_to_completion, earlier))
-        if not has_completed and any(each.interrupted or not ended(each) for each in earlier):
+        if not has_completed and any(other.interrupted or not ended(other) for other in earlier):
             return False
         is_patient = has_completed and (self.release.roll_back_on_failure or has_completed_before(service, earlier))
         return self.now_unix_ms - task.meta.updated_unix_ms < (PROGRESS_MS_MAX if is_patient else STEP_MS_MAX)
@@ -246,7 +246,7 @@ class Judge:
     def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
         if done_well(task) or kept(task):
             return True
-        if not serving(task) or is_awaited(service.meta.name, (each.spec for each in self.services.values())):
+        if not serving(task) or is_awaited(service.meta.name, (other.spec for other in self.services.values())):
             return False
         if self._awaits_end(service, task):
             return False

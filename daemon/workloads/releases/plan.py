@@ -29,9 +29,10 @@ def undecided_releases(store: Store) -> list[tuple[objects.App, Release]]:
     """Returns those that are the current release of their app."""
     apps = store.table(objects.App)
     found = (
-        (apps.unique("name", (each.meta.tenant, each.app)), each) for each in store.table(Release).where(is_undecided)
+        (apps.unique("name", (release.meta.tenant, release.app)), release)
+        for release in store.table(Release).where(is_undecided)
     )
-    return [(app, each) for app, each in found if app is not None and app.release == each.number]
+    return [(app, release) for app, release in found if app is not None and app.release == release.number]
 
 
 def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: Admit) -> None:

@@ -57,9 +57,9 @@ def with_other_files(promotion: Promotion) -> Iterator[str]:
     """Yields the services that mount other project files than in the release, at the same place."""
     for name in sorted(set(promotion.app.services).intersection(promotion.release.services)):
         mounts = promotion.release.services[name].spec.container.mounts
-        tested = {each.target: each.shipped.digest for each in mounts if each.shipped.digest}
-        ours = (each for each in promotion.app.services[name].container.mounts if each.shipped.digest)
-        if any(tested.get(each.target, each.shipped.digest) != each.shipped.digest for each in ours):
+        tested = {mount.target: mount.shipped.digest for mount in mounts if mount.shipped.digest}
+        ours = (mount for mount in promotion.app.services[name].container.mounts if mount.shipped.digest)
+        if any(tested.get(mount.target, mount.shipped.digest) != mount.shipped.digest for mount in ours):
             yield name
 
 
@@ -88,7 +88,7 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
 
 def _is_stand_in(store: Store, tested: ReleasedService, image: str) -> bool:
     """Returns whether the release has another program in the image's place, such as a mail server for tests."""
-    is_built = any(each.HasField("build") for each in store.table(objects.Image).by("manifest", tested.image_digest))
+    is_built = any(other.HasField("build") for other in store.table(objects.Image).by("manifest", tested.image_digest))
     return not is_built and repository_of(valid_reference(image)) != repository_of(tested.spec.container.image)
 
 

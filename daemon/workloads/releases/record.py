@@ -39,7 +39,7 @@ def plan_release(
     store = draft.store
     if feature_level_of(store) < RELEASES_LEVEL:
         return
-    changed = {each.service for each in reply.changes if _is_change(each)}
+    changed = {change.service for change in reply.changes if _is_change(change)}
     stored = services_of(store, app)
     releases = releases_of(store, app)
     services = _drafted_services(draft, app)
@@ -80,7 +80,7 @@ def _is_change(change: control.ServiceChange) -> bool:
 def _is_unchanged(
     releases: Sequence[Release], services: Mapping[str, objects.Service], networks: Mapping[str, objects.NetworkSpec]
 ) -> bool:
-    numbers = {release_number_of(releases, each, each.generation) for each in services.values()}
+    numbers = {release_number_of(releases, service, service.generation) for service in services.values()}
     same_parts = services.keys() == set(releases[0].services) and networks == dict(releases[0].networks)
     return numbers == {releases[0].number} and same_parts and releases[0].state != Release.STATE_UNFINISHED
 
@@ -110,9 +110,9 @@ def _record_earlier_state(
 
 
 def _drafted_services(draft: Draft, app: objects.App) -> dict[str, objects.Service]:
-    stored = {each.meta.id: each for each in draft.store.table(objects.Service).by("app", key_of(app))}
+    stored = {service.meta.id: service for service in draft.store.table(objects.Service).by("app", key_of(app))}
     drafted = filter(None, (stored | draft.changed(objects.Service)).values())
-    return {each.meta.name: each for each in drafted if is_released(each)}
+    return {service.meta.name: service for service in drafted if is_released(service)}
 
 
 def _store(
@@ -158,24 +158,24 @@ def _networks_of(
     draft: Draft, app: objects.App, services: Mapping[str, objects.Service], earlier: bool
 ) -> dict[str, objects.NetworkSpec]:
     """Returns the networks that the services use. `earlier`: as they were before the draft."""
-    used = {name for each in services.values() for name in each.spec.networks}
-    stored = {each.meta.id: each for each in draft.store.table(objects.Network).by("app", key_of(app))}
+    used = {name for service in services.values() for name in service.spec.networks}
+    stored = {network.meta.id: network for network in draft.store.table(objects.Network).by("app", key_of(app))}
     own = {
-        each.meta.name: objects.NetworkSpec(
-            internal=each.internal,
-            ipv6_disabled=each.ipv6_disabled,
-            ipv6_wanted_line=int(each.ipv6_wanted),
-            closed=each.closed,
-            shared_name=each.shared_name,
-            labels=each.meta.labels,
+        network.meta.name: objects.NetworkSpec(
+            internal=network.internal,
+            ipv6_disabled=network.ipv6_disabled,
+            ipv6_wanted_line=int(network.ipv6_wanted),
+            closed=network.closed,
+            shared_name=network.shared_name,
+            labels=network.meta.labels,
         )
-        for each in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
-        if each.meta.name in used
+        for network in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
+        if network.meta.name in used
     }
     return own | {
         name: objects.NetworkSpec(external=True, shared_name=external_name(network))
-        for each in services.values()
-        for name, identifier in each.spec.external_networks.items()
+        for service in services.values()
+        for name, identifier in service.spec.external_networks.items()
         if (network := draft.store.get(objects.Network, identifier)) is not None
     }
 

@@ -69,7 +69,7 @@ def plan_rollback(
     reply = control.PlanAppReply()
     current = find_release(store, stored)
     target = cipher.opened(require_specs(_target(store, stored, asked.to_release)))
-    running = {name: cipher.opened(each) for name, each in services_of(store, stored).items()}
+    running = {name: cipher.opened(service) for name, service in services_of(store, stored).items()}
     app = _app_of(target)
     for name in sorted(app.services):
         reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name), asked))
@@ -131,7 +131,7 @@ def _settle_files(
 ) -> Iterator[str]:
     """Keeps operators' and generated secrets at their present versions, in place, since an old password no longer
     works. Yields a warning for each secret of the app's own files that goes back."""
-    present = {(each.kind, each.name): each for each in all_files(running.spec)} if running is not None else {}
+    present = {(file.kind, file.name): file for file in all_files(running.spec)} if running is not None else {}
     for mount in all_files(spec):
         file = store.get(objects.TaskFile, mount.file_id)
         now = present.get((mount.kind, mount.name))
@@ -140,7 +140,7 @@ def _settle_files(
                 continue
             if asked.newest_secrets:
                 versions = versions_of(store, release.meta.tenant, mount.kind, mount.name)
-                last = [each for each in versions if each.app == release.app][-1]
+                last = [version for version in versions if version.app == release.app][-1]
                 mount.file_id = last.meta.id
                 mount.version = last.version
             elif now is not None and now.version > mount.version:
@@ -163,7 +163,10 @@ def _settle_external_networks(store: Store, release: Release, spec: objects.Serv
     table = store.table(objects.Network)
     for name in [name for name, identifier in spec.external_networks.items() if identifier not in table]:
         wanted = release.meta.tenant, release.networks.get(name, objects.NetworkSpec()).shared_name
-        if len(found := [each for each in table if (each.meta.tenant, external_name(each)) == wanted]) == 1:
+        if (
+            len(found := [existing for existing in table if (existing.meta.tenant, external_name(existing)) == wanted])
+            == 1
+        ):
             spec.external_networks[name] = found[0].meta.id
 
 
@@ -190,17 +193,17 @@ def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Ser
 
 
 def _interrupted(draft: Draft, running: Mapping[str, objects.Service]) -> Iterator[str]:
-    removed = {each.meta.name for each in draft.changed(objects.Service).values() if each and each.removing}
+    removed = {service.meta.name for service in draft.changed(objects.Service).values() if service and service.removing}
     for name in sorted(running.keys() & removed):
-        runs_once = is_job(running[name].spec) or is_awaited(name, (each.spec for each in running.values()))
+        runs_once = is_job(running[name].spec) or is_awaited(name, (service.spec for service in running.values()))
         tasks = draft.tasks_of(running[name].meta.id)
-        if runs_once and any(each.status.state == objects.TASK_STATE_RUNNING for each in tasks):
+        if runs_once and any(task.status.state == objects.TASK_STATE_RUNNING for task in tasks):
             yield f"{name} is stopped before its end, since the earlier release does not have it"
 
 
 def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping[str, objects.Service]) -> None:
     """Raises Refused if something that the release needs is gone, or is no longer allowed."""
-    if any(each.removing for each in store.table(objects.Volume).by("app", (app.tenant, app.name))):
+    if any(volume.removing for volume in store.table(objects.Volume).by("app", (app.tenant, app.name))):
         raise Refused(f"volumes of {app.name} are being removed; try again when they are gone", Kind.NOT_POSSIBLE)
     scopes = app_scopes(store, app.tenant, app.name)
     in_use = {digest for service in running.values() for digest in digests_of(service)}

@@ -35,9 +35,11 @@ def plan_steps(draft: Draft, app_id: str) -> None:
     release = current_release(draft.store, app)
     unstarted = unstarted_services(draft.store, app, release, draft.now_unix_ms)
     _switch(draft, services, [*map(draft.edit, changing)], unstarted)
-    retiring = [each for each in changing if each.transition.retiring and not _is_needed_by_run(draft, each)]
+    retiring = [
+        service for service in changing if service.transition.retiring and not _is_needed_by_run(draft, service)
+    ]
     if release.state in (Release.STATE_DONE, Release.STATE_UNFINISHED) and not unstarted:
-        mark_removing(draft, [each for each in retiring if _is_due(draft, each, release)])
+        mark_removing(draft, [service for service in retiring if _is_due(draft, service, release)])
     elif retiring:
         waiting = [services[name] for name in sorted(unstarted & services.keys())]
         _make_way(draft, _in_the_way(draft, retiring, waiting), changing)
@@ -45,8 +47,8 @@ def plan_steps(draft: Draft, app_id: str) -> None:
 
 def _make_way(draft: Draft, leaving: Sequence[Service], changing: Sequence[Service]) -> None:
     """Removes services before the release has worked. Their routes and ports switch now, rather than disappear."""
-    has_routes = any(each.transition.kept_http.routes for each in leaving)
-    freed = {host_port(port) for each in leaving for port in each.transition.kept_ports}
+    has_routes = any(service.transition.kept_http.routes for service in leaving)
+    freed = {host_port(port) for service in leaving for port in service.transition.kept_ports}
     for service in map(draft.edit, changing):
         _drop_ports(service.transition.awaited_ports, freed)
         if has_routes:
@@ -65,8 +67,10 @@ def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Se
     is_whole = unstarted <= services.keys()  # else an operator has removed what was to take over
     routes_wait = not is_whole or awaited_by_routes(services.values(), unstarted)
     migrations_wait = unfinished_migrations(services, draft.tasks_of)
-    started = [each for each in changing if each.meta.name not in unstarted and not each.transition.retiring]
-    moved = {host_port(port) for each in started for port in each.transition.awaited_ports}
+    started = [
+        service for service in changing if service.meta.name not in unstarted and not service.transition.retiring
+    ]
+    moved = {host_port(port) for service in started for port in service.transition.awaited_ports}
     for service in started:
         transition = service.transition
         transition.ClearField("awaited_ports")
@@ -106,15 +110,15 @@ def _is_due(draft: Draft, service: Service, release: Release) -> bool:
 
 def _in_the_way(draft: Draft, retiring: Sequence[Service], unstarted: Sequence[Service]) -> list[Service]:
     """Returns the retiring services without whose end a new one cannot start."""
-    free = [each for each in unstarted if each.image_digest and not each.stopped]
-    free = [each for each in free if not waits_for(each, partial(sibling, draft, each), draft.tasks_of)]
+    free = [service for service in unstarted if service.image_digest and not service.stopped]
+    free = [service for service in free if not waits_for(service, partial(sibling, draft, service), draft.tasks_of)]
     names = {name for service in free for name in service.transition.predecessors}
-    if predecessors := [each for each in retiring if each.meta.name in names]:
+    if predecessors := [service for service in retiring if service.meta.name in names]:
         return predecessors
     tasks = (task for service in free for task in draft.tasks_of(service.meta.id) if pending(task))
     stuck = [task for task in tasks if not task.attempt and draft.now_unix_ms - task.meta.updated_unix_ms >= NO_ROOM_MS]
     if stuck and _placed_count(draft, stuck, retiring) > (placed_count := _placed_count(draft, stuck, [])):
-        enough = ([each] for each in retiring if _placed_count(draft, stuck, [each]) > placed_count)
+        enough = ([service] for service in retiring if _placed_count(draft, stuck, [service]) > placed_count)
         return next(enough, list(retiring))
     return []
 

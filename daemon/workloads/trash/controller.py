@@ -46,7 +46,7 @@ def trash_loop(writer: Writer) -> Loop:
     def plan(draft: Draft) -> None:
         nonlocal ends_s
         now_s = clock.monotonic_s()
-        left_ms = {each: each[1] - draft.now_unix_ms for each in map(expiry_of, all_entries(draft.store))}
+        left_ms = {expiry: expiry[1] - draft.now_unix_ms for expiry in map(expiry_of, all_entries(draft.store))}
         ends_s = {
             key: ends_s.get(key, now_s + (ms if ms > 0 else OVERDUE_GRACE_MS) / 1000) for key, ms in left_ms.items()
         }
@@ -63,9 +63,9 @@ def trash_loop(writer: Writer) -> Loop:
 def refill_loop(voter: VoterContext) -> Loop:
     def wakes(batch: ChangeBatch) -> bool:
         sides = (
-            each for change in batch.changes if change.table == "volumes" for each in (change.before, change.after)
+            volume for change in batch.changes if change.table == "volumes" for volume in (change.before, change.after)
         )
-        return any(isinstance(each, Volume) and is_refilling(each) for each in sides)
+        return any(isinstance(side, Volume) and is_refilling(side) for side in sides)
 
     async def work() -> float:
         await for_each(voter.store, Volume, partial(_refill, voter), wakes=wakes, chosen=is_refilling)
@@ -100,7 +100,7 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
     if entries_with_id(store, refill.id):  # it was done under an earlier leader
         return
     entries = (
-        each for each in entries_with_id(store, refill.entry_id) if each.volume.meta.tenant == volume.meta.tenant
+        entry for entry in entries_with_id(store, refill.entry_id) if entry.volume.meta.tenant == volume.meta.tenant
     )
     if (entry := next(entries, None)) is None:
         raise Refused(f"the trash no longer has the entry {refill.entry_id}")

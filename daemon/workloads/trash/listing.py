@@ -35,9 +35,9 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
     entries = visible_entries(store, is_admin)
     found: dict[str, Entry] = {}
     for text in ids:
-        named = {each.id: each for each in entries if is_meant(each.id, text)}
+        named = {entry.id: entry for entry in entries if is_meant(entry.id, text)}
         if not named:
-            of_name = [each for each in entries if text in (each.origin, each.volume.app)]
+            of_name = [entry for entry in entries if text in (entry.origin, entry.volume.app)]
             hint = f"; the newest entry of that name is {of_name[0].id}" if of_name else ""
             raise Refused(f"the trash has no entry {text[:100]!r}{hint}; see `fairway trash ls`", Kind.NOT_FOUND)
         found |= named
@@ -45,8 +45,8 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
 
 
 def secrets_of(store: Store, entry: Entry) -> list[TaskFile]:
-    files = filter(None, (store.get(TaskFile, each) for each in entry.record.secret_ids))
-    return [each for each in files if each.generated and each.meta.tenant == entry.volume.meta.tenant]
+    files = filter(None, (store.get(TaskFile, secret_id) for secret_id in entry.record.secret_ids))
+    return [file for file in files if file.generated and file.meta.tenant == entry.volume.meta.tenant]
 
 
 def describe(store: Store, entry: Entry) -> TrashEntry:
@@ -66,7 +66,7 @@ def describe(store: Store, entry: Entry) -> TrashEntry:
         size_bytes=record.size_bytes if record.HasField("size_bytes") else None,
         since_unix_ms=entry.since_unix_ms,
         expires_unix_ms=entry.expires_unix_ms if entry.expires_unix_ms < NEVER_UNIX_MS else 0,
-        secrets=[each.meta.name for each in secrets_of(store, entry)],
+        secrets=[secret.meta.name for secret in secrets_of(store, entry)],
     )
 
 

@@ -34,15 +34,15 @@ def plan_remove_entries(draft: Draft, ids: Sequence[str], is_admin: bool) -> lis
     """Deletes entries for good, and returns their ids. Raises Refused."""
     entries = find_entries(draft.store, ids, is_admin)
     store_unused(draft, entries)
-    named = {each.id for each in entries}
+    named = {entry.id for entry in entries}
     for entry in entries:
         if is_being_read(draft.store, entry):
             raise Refused(f"entry {entry.id} is being restored", Kind.NOT_POSSIBLE)
         if entry.is_whole:
-            within = (each for each in inner_entries(entry.volume) if not each.is_going)
-            named |= {each.id for each in within if len(entries_with_id(draft.store, each.id)) == 1}
-        for each in [entry, *entries_with_id(draft.store, entry.id)]:
-            end_entry(draft, each, Trashed.END_DELETED)
+            within = (part for part in inner_entries(entry.volume) if not part.is_going)
+            named |= {entry.id for entry in within if len(entries_with_id(draft.store, entry.id)) == 1}
+        for same_entry in [entry, *entries_with_id(draft.store, entry.id)]:
+            end_entry(draft, same_entry, Trashed.END_DELETED)
     return sorted(named)
 
 
@@ -59,9 +59,9 @@ def has_work(store: Store) -> bool:
 def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
     """Takes all steps that the trash and anonymous volumes need."""
     store = draft.store
-    entries = [each for each in all_entries(store) if not each.is_going]
+    entries = [entry for entry in all_entries(store) if not entry.is_going]
     evicted = {
-        each.id for each in (*_over_bounds(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
+        entry.id for entry in (*_over_bounds(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
     }
 
     def step(entry: Entry) -> None:
@@ -115,10 +115,10 @@ def _by(entries: Iterable[Entry], key_of: Callable[[Volume], K]) -> dict[K, list
 
 
 def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
-    runs = (each for each in entries if each.record.cause == Trashed.CAUSE_TASK_ENDED)
-    for group in _by(runs, lambda each: (each.meta.tenant, each.app, each.anonymous.key)).values():
+    runs = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_TASK_ENDED)
+    for group in _by(runs, lambda run: (run.meta.tenant, run.app, run.anonymous.key)).values():
         yield from group[:-ENDED_TASKS_MAX]
-    for group in _by((each for each in entries if not each.is_whole), lambda each: each.meta.id).values():
+    for group in _by((entry for entry in entries if not entry.is_whole), lambda entry: entry.meta.id).values():
         yield from group[:-VOLUME_ENTRIES_MAX]
     for group in _by(entries, tenant_of).values():
         yield from group[:-TENANT_ENTRIES_MAX]
@@ -127,25 +127,25 @@ def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
 def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields what does not fit into the part of a quota that the tenant leaves free."""
     owned = TenantObjects(store, "")
-    for tenant, group in _by((each for each in entries if each.is_whole), tenant_of).items():
+    for tenant, group in _by((entry for entry in entries if entry.is_whole), tenant_of).items():
         quota = quota_of(store, tenant)
         isolated = isolated_tenant(store, tenant)
         if quota.HasField("disk_bytes"):
-            counted = [each for each in group if isolated or each.volume.storage.size_bytes]
+            counted = [entry for entry in group if isolated or entry.volume.storage.size_bytes]
             yield from _beyond(counted, quota.disk_bytes - sized_bytes(owned.of(tenant)) - written_bytes(isolated))
         if isolated and quota.HasField("written_bytes"):
-            unsized = [each for each in group if not each.volume.storage.size_bytes]
+            unsized = [entry for entry in group if not entry.volume.storage.size_bytes]
             yield from _beyond(unsized, quota.written_bytes - written_bytes(isolated))
 
 
 def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields the images whose share of a pool was given to other volumes. Hosts watch the free space themselves."""
-    images = (each for each in entries if each.is_whole and each.volume.storage.size_bytes)
-    for (node_id, name), group in _by(images, lambda each: (each.node_id, each.pool)).items():
+    images = (entry for entry in entries if entry.is_whole and entry.volume.storage.size_bytes)
+    for (node_id, name), group in _by(images, lambda image: (image.node_id, image.pool)).items():
         reserved = store.table(Volume).grouped(_firm_reservations, (node_id, name))
         for pool in (store.get(Node, node_id) or Node()).description.storage.pools:
             if pool.name == name and pool.size_bytes:
-                yield from _beyond(group, pool.size_bytes - sum(each.storage.size_bytes for each in reserved))
+                yield from _beyond(group, pool.size_bytes - sum(volume.storage.size_bytes for volume in reserved))
 
 
 def _firm_reservations(volume: Volume) -> set[tuple[str, str]]:

@@ -64,7 +64,8 @@ def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     app, _, name = request.new_name.rpartition("/")
     family = volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app)))
     return [
-        Transfer(_as_entry(draft, each), app, name + each.meta.name.removeprefix(volume.meta.name)) for each in family
+        Transfer(_as_entry(draft, member), app, name + member.meta.name.removeprefix(volume.meta.name))
+        for member in family
     ]
 
 
@@ -72,7 +73,7 @@ def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     store = draft.store
     old = request.old_name
     new = request.new_name
-    tenants = {each.meta.tenant for each in caller_view(store).table(Volume) if each.app == old}
+    tenants = {volume.meta.tenant for volume in caller_view(store).table(Volume) if volume.app == old}
     if len(tenants) > 1:
         raise Refused(f"several tenants have an app {old}; choose one with --tenant")
     app = next(iter(tenants), ""), old
@@ -81,8 +82,8 @@ def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
             f"app {old} is running; stop it first with `fairway rm {old}`, which keeps its data", Kind.NOT_POSSIBLE
         )
     volumes = [*store.table(Volume).by("app", app), *anonymous_volumes.of_app(draft, *app)]
-    sources = {each.meta.name: _as_entry(draft, each) for each in volumes if not in_trash(each)}
-    removed = [each for each in entries_of_app(store, *app) if each.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
+    sources = {volume.meta.name: _as_entry(draft, volume) for volume in volumes if not in_trash(volume)}
+    removed = [entry for entry in entries_of_app(store, *app) if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
     for entry in removed:  # the anonymous volumes that it had when it was stopped
         if is_meant(entry.id, removed[0].id.partition("-")[0]):
             sources.setdefault(entry.name, entry)

@@ -75,7 +75,7 @@ class Transfer:
 def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: bool, reseal: Reseal) -> RestoredVolumes:
     entries = find_entries(draft.store, request.ids, is_admin)
     if request.into and (len(entries) > 1 or request.into_app):
-        listed = names_text([f"{each.id} ({each.origin})" for each in entries], "entries", 10)
+        listed = names_text([f"{entry.id} ({entry.origin})" for entry in entries], "entries", 10)
         raise Refused(f"--into takes one entry and no --into-app; name one of {listed}")
     transfers = []
     for entry in entries:
@@ -95,9 +95,9 @@ def plan_transfers(
     draft: Draft, transfers: Sequence[Transfer], choice: SecretChoice.ValueType, reseal: Reseal
 ) -> RestoredVolumes:
     draft.require_feature_level(TRASH_LEVEL)
-    for key, count in Counter(each.key for each in transfers).items():
+    for key, count in Counter(transfer.key for transfer in transfers).items():
         if count > 1:
-            ids = " and ".join(each.source.id for each in transfers if each.key == key)
+            ids = " and ".join(transfer.source.id for transfer in transfers if transfer.key == key)
             raise Refused(f"{ids} are of the same volume; restore one at a time")
     restoring = _Restoring(draft, transfers)
     by_app: dict[tuple[str, str], list[tuple[Transfer, Volume]]] = {}
@@ -129,7 +129,7 @@ def plan_refill_end(draft: Draft, volume_id: str, refill: VolumeRefill, error: s
         return
     plan_imported(draft, volume_id)
     _note_choice(draft, volume)
-    for file in filter(None, (draft.store.get(TaskFile, each) for each in refill.secret_ids)):
+    for file in filter(None, (draft.store.get(TaskFile, secret_id) for secret_id in refill.secret_ids)):
         release_secret(draft, file)
 
 
@@ -213,7 +213,7 @@ class _Restoring:
         self._check_up(source)
         scratch = draft.scratch()
         group = Group(scratch, target, self._nodes)
-        beside = {each.key for each in self._transfers if each.source.volume.node_id == source.node_id}
+        beside = {transfer.key for transfer in self._transfers if transfer.source.volume.node_id == source.node_id}
         if group.why_pinned(False) or any((e.meta.tenant, e.app, e.meta.name) not in beside for e in group.volumes):
             return False
         return VolumePlacement(scratch, self._nodes).runs_on(group, source.node_id)
@@ -268,8 +268,12 @@ class _Restoring:
     def _apply(self, volume: Volume, settings: VolumeSettings) -> None:
         draft = self._draft
         volume.shared_name = settings.shared_name
-        others = (each for each in draft.volumes() if each.meta.tenant == volume.meta.tenant and each is not volume)
-        if volume.shared_name and any(external_name(each) == volume.shared_name for each in others):
+        others = (
+            existing
+            for existing in draft.volumes()
+            if existing.meta.tenant == volume.meta.tenant and existing is not volume
+        )
+        if volume.shared_name and any(external_name(other) == volume.shared_name for other in others):
             raise Refused(f"another volume has the name {volume.shared_name}; choose one with --into", Kind.CONFLICT)
         volume.ClearField("backup")
         volume.ClearField("backup_status")

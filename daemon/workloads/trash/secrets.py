@@ -73,17 +73,19 @@ def _replaces(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice
         return choice == SECRET_CHOICE_RESTORE
     app = present.meta.tenant, present.app
     services = draft.store.table(Service).by("app", app)
-    users = [each for each in services if any(mount.name == present.meta.name for mount in all_files(each.spec))]
+    users = [
+        service for service in services if any(mount.name == present.meta.name for mount in all_files(service.spec))
+    ]
 
     def may_depend(volume: Volume) -> bool:
-        is_own = any(each.meta.name == volume.anonymous.service for each in users)
+        is_own = any(user.meta.name == volume.anonymous.service for user in users)
         return not services or is_own or bool(key_in_file(volume, users))
 
     if not any(map(may_depend, targets)):
         return False
-    names = {each.meta.name for each in targets}
-    others = (each for each in draft.store.table(Volume).by("app", app) if each.meta.name not in names)
-    if depending := sorted(full_name(each) for each in others if has_held_data(each) and may_depend(each)):
+    names = {target.meta.name for target in targets}
+    others = (volume for volume in draft.store.table(Volume).by("app", app) if volume.meta.name not in names)
+    if depending := sorted(full_name(other) for other in others if has_held_data(other) and may_depend(other)):
         raise Refused(
             f"these data are from when secret {present.meta.name} had another value, and "
             f"{names_text(depending, 'volumes')} may need the present one. If these data hold that password, as a "

@@ -27,7 +27,7 @@ _QUOTED_VALUE = re.compile(r"(\benvironment \S+?)(?: added)?: .*", re.DOTALL)
 def has_clear_variables(store: Store) -> bool:
     """Returns whether the cluster can seal its variables, and has not finished that yet."""
     clusters = store.table(objects.Cluster)
-    return feature_level_of(store) >= RELEASES_LEVEL and not any(each.variables_encrypted for each in clusters)
+    return feature_level_of(store) >= RELEASES_LEVEL and not any(cluster.variables_encrypted for cluster in clusters)
 
 
 def plan_upgrade(draft: Draft, cipher: VariableCipher) -> None:
@@ -49,9 +49,9 @@ def plan_sealing(draft: Draft, cipher: VariableCipher, *, without_quotes: bool =
         after = cipher.resealed(before, owner_of_variables(before))
         if without_quotes and isinstance(after, objects.Service):
             versions: list[objects.Rollout | objects.Revision] = [after.rollout, *after.revisions]
-            for each in versions:
-                if (reason := _QUOTED_VALUE.sub(r"\1 changed", each.reason)) != each.reason:
-                    each.reason = reason
+            for version in versions:
+                if (reason := _QUOTED_VALUE.sub(r"\1 changed", version.reason)) != version.reason:
+                    version.reason = reason
         if after == before:
             continue
         if not draft.has_room(after.ByteSize()):
@@ -67,4 +67,4 @@ def _objects_with_specs(store: Store) -> Iterator[Any]:
     yield from store.table(objects.Service)
     yield from store.table(Release)
     yield from store.table(objects.TaskRevision)
-    yield from (task for task in store.table(objects.Task) if any(each.environment for each in holders_in(task)))
+    yield from (task for task in store.table(objects.Task) if any(holder.environment for holder in holders_in(task)))

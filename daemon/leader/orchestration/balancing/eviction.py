@@ -82,7 +82,7 @@ def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.No
         return True
 
     youngest_first = sorted(there, key=age_key, reverse=True)
-    ranked = sorted(youngest_first, key=lambda each: _priority(services[each.service_id]))
+    ranked = sorted(youngest_first, key=lambda candidate: _priority(services[candidate.service_id]))
     return any(draft.isolate(task.service_id, move, task) for task in ranked)
 
 

@@ -92,8 +92,8 @@ def why_unmovable(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
     if has_budget(spec) and budget_status(service, tasks, nodes).room < 0:
         return "its disruption budget"
     for cluster in draft.store.table(objects.Cluster):
-        for each in cluster.rebalancing.given_up:
-            if each.service_id == service.meta.id and each.unix_ms + FAILED_MOVE_BACKOFF_MS > draft.now_unix_ms:
+        for move in cluster.rebalancing.given_up:
+            if move.service_id == service.meta.id and move.unix_ms + FAILED_MOVE_BACKOFF_MS > draft.now_unix_ms:
                 return "a task of it did not get ready on another host lately"
     return ""
 

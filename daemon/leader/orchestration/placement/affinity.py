@@ -55,11 +55,13 @@ class AffinityRules:
         self._per_node_max = spec_of(task).placement.per_node_max
         self._guards = guards
         self._of = {
-            each.service: own if each.service == task.service else other(each.service)
-            for each in self._affinities
-            if each.service
+            affinity.service: own if affinity.service == task.service else other(affinity.service)
+            for affinity in self._affinities
+            if affinity.service
         }
-        self._own_affinities = [each for each in self._affinities if each.service and self._of[each.service] is own]
+        self._own_affinities = [
+            affinity for affinity in self._affinities if affinity.service and self._of[affinity.service] is own
+        ]
         self._watched = [tasks for tasks in self._of.values() if tasks is not own] + [one.tasks for one in guards]
         self.about_itself = bool(self._own_affinities or self._per_node_max)
 

@@ -83,7 +83,7 @@ def candidate_of(
         return reason
     volumes = without_lost_hosts(volumes, nodes)
     anonymous = available_to(draft, task, image)
-    if closed := next(filter(None, (unavailable_reason(each, nodes) for each in anonymous)), ""):
+    if closed := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous)), ""):
         return closed
     home, before = data_host(draft, task, image.manifest_digest, anonymous, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
@@ -109,7 +109,9 @@ def candidate_of(
         return owner
     for volume in volumes:
         if volume.node_id not in ("", owner.node_id):
-            where, here = (nodes[each].meta.name if each in nodes else "" for each in (volume.node_id, owner.node_id))
+            where, here = (
+                nodes[node_id].meta.name if node_id in nodes else "" for node_id in (volume.node_id, owner.node_id)
+            )
             return (
                 f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
                 f"{format_shared(spec_of(task))} it shares, on {here}"
@@ -121,8 +123,8 @@ def candidate_of(
 
 def _writable_remote(spec: objects.ServiceSpec) -> str:
     """Returns the target of the first writable remote mount; empty if there is none."""
-    remotes = (each for each in spec.container.mounts if each.kind == objects.Mount.KIND_REMOTE)
-    return next((each.target for each in remotes if not each.read_only), "")
+    remotes = (mount for mount in spec.container.mounts if mount.kind == objects.Mount.KIND_REMOTE)
+    return next((remote.target for remote in remotes if not remote.read_only), "")
 
 
 def ignores_slots(spec: objects.ServiceSpec) -> bool:
@@ -150,7 +152,7 @@ def _barred(
     if not (new := unplaced(volumes)):
         return full
     hosts = [only] if only else nodes
-    return (*full, *((each, why) for each in hosts if (why := draft.pools.refusal(nodes[each], new))))
+    return (*full, *((node_id, why) for node_id in hosts if (why := draft.pools.refusal(nodes[node_id], new))))
 
 
 def _reserved_hosts(
@@ -164,7 +166,7 @@ def _reserved_hosts(
     service = draft.get(objects.Service, task.service_id)
     stem = volumes[0].meta.name.rpartition(".")[0]
     table = draft.store.table(objects.Volume)
-    running = {each.slot for each in draft.tasks_of(task.service_id) if alive(each) and assigned(each)}
+    running = {other.slot for other in draft.tasks_of(task.service_id) if alive(other) and assigned(other)}
     homes: dict[str, set[int]] = {}
     for slot in range(1, service.spec.replicas + 1) if service is not None else ():
         stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
@@ -188,8 +190,8 @@ def assign(
 ) -> None:
     """Assigns the task to the node, with its leased address and these devices."""
     task = candidate.task
-    for each in (lease, *draft.leases.devices(node, devices, task.meta.id)):
-        draft.create(each)
+    for held_lease in (lease, *draft.leases.devices(node, devices, task.meta.id)):
+        draft.create(held_lease)
     for volume in candidate.volumes:
         latest = draft.get(objects.Volume, volume.meta.id) or volume
         if not latest.node_id or (latest.unchanged and not volume.node_id):
@@ -272,7 +274,7 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
 
 def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
     def is_there(slot: int) -> bool:
-        return any(serving(each) or kept(each) for each in draft.tasks_of(task.service_id, (slot,)))
+        return any(serving(other) or kept(other) for other in draft.tasks_of(task.service_id, (slot,)))
 
     missing = next((slot for slot in range(1, task.slot) if not is_there(slot)), None)
     if missing is None:

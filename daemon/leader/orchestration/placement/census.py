@@ -183,7 +183,7 @@ class Census:
         ids = [task.service_id]
         names = (name_in_app(task, affinity.service) for affinity in spec_of(task).placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
-        ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
+        ids += [other.service_id for other in table.grouped(_keeps_away, name_in_app(task, task.service))]
         found: list[Task] = []
         for service_id in filter(self._is_new, ids):
             yield from self._ordinary(service_id)
@@ -192,10 +192,10 @@ class Census:
             found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
         if spec_of(task).resources.devices and self._is_new(_has_devices):
             found += table.where(_has_devices)
-        for each in found:
-            if (identifier := each.meta.id) not in self._counted:
+        for stored_task in found:
+            if (identifier := stored_task.meta.id) not in self._counted:
                 self._counted.add(identifier)
-                yield each, []
+                yield stored_task, []
 
     def _ordinary(self, service_id: str) -> Iterator[Related]:
         rows = self.scheduler.hosts.index

@@ -73,7 +73,7 @@ class DeviceInventory:
             return
         here.version += 1
         for unit, holders in list(here.holders.items()):
-            here.holders[unit] = [each for each in holders if each.task_id != task_id]
+            here.holders[unit] = [holder for holder in holders if holder.task_id != task_id]
 
     def held_by(self, task_id: str) -> Sequence[objects.AllottedDevice]:
         """Returns the devices that the task holds, whether from this pass or before."""
@@ -106,7 +106,7 @@ class DeviceInventory:
         here = self._rows[row]
         allotment = _Allotment(here, here.holders)
         for device in allotment.matching(requests):
-            holders = {each.task_id: each for unit in device.units for each in here.holders.get(unit, ())}
+            holders = {holder.task_id: holder for unit in device.units for holder in here.holders.get(unit, ())}
             if holders and not allotment.free(device):
                 yield f"{device.kind}={device.name}", list(holders.values())
 
@@ -141,24 +141,26 @@ class _Allotment:
         self._given: list[objects.HostDevice] = []
 
     def of(self, requests: Requests) -> list[objects.AllottedDevice] | None:
-        named = (self._give(self._row.by_name.get((each.kind, name))) for each in requests for name in each.names)
+        named = (
+            self._give(self._row.by_name.get((request.kind, name))) for request in requests for name in request.names
+        )
         if not all(named):
             return None
         for request in requests:
             if not request.names and not request.count and not self._give_all(request):
                 return None
-        if not self._give_counted([each for each in requests for _ in range(each.count)]):
+        if not self._give_counted([request for request in requests for _ in range(request.count)]):
             return None
         return [
-            objects.AllottedDevice(kind=each.kind, name=each.name, units=each.units, shared=each.shared)
-            for each in self._given
+            objects.AllottedDevice(kind=device.kind, name=device.name, units=device.units, shared=device.shared)
+            for device in self._given
         ]
 
     def free(self, device: objects.HostDevice) -> bool:
         """Returns whether another task may get the device, given the holders of its units."""
         for unit in device.units:
             holders = self._holders.get(unit, ())
-            if holders and not (device.shared and all(each.shared for each in holders)):
+            if holders and not (device.shared and all(holder.shared for holder in holders)):
                 return False
             if device.tasks_max and len(holders) >= device.tasks_max:
                 return False
@@ -169,7 +171,9 @@ class _Allotment:
         found: dict[tuple[str, str], objects.HostDevice] = {}
         for request in requests:
             named = [self._row.by_name.get((request.kind, name)) for name in request.names]
-            for device in [each for each in named if each is not None] if request.names else self._single(request):
+            for device in (
+                [device for device in named if device is not None] if request.names else self._single(request)
+            ):
                 found[(device.kind, device.name)] = device
         return list(found.values())
 
@@ -191,7 +195,7 @@ class _Allotment:
 
     def _give_all(self, request: objects.DeviceRequest) -> bool:
         single = self._single(request)
-        return bool(single) and all(each.units[0] in self._units or self._give(each) for each in single)
+        return bool(single) and all(device.units[0] in self._units or self._give(device) for device in single)
 
     def _give_counted(self, wanted: Sequence[objects.DeviceRequest]) -> bool:
         """Matches requests to devices by augmenting paths, so none loses a device to one with an alternative."""
@@ -199,8 +203,12 @@ class _Allotment:
         known: dict[int, list[objects.HostDevice]] = {}
         for request in wanted:
             if id(request) not in known:
-                left = [each for each in self._single(request) if each.units[0] not in self._units and self.free(each)]
-                known[id(request)] = sorted(left, key=lambda each: len(self._holders.get(each.units[0], ())))
+                left = [
+                    device
+                    for device in self._single(request)
+                    if device.units[0] not in self._units and self.free(device)
+                ]
+                known[id(request)] = sorted(left, key=lambda device: len(self._holders.get(device.units[0], ())))
             suiting.append(known[id(request)])
         chosen: dict[str, tuple[int, objects.HostDevice]] = {}  # by unit
 
@@ -217,7 +225,7 @@ class _Allotment:
 
         if not all(seat(number, set()) for number in range(len(wanted))):
             return False
-        order = sorted(chosen.values(), key=lambda each: (wanted.index(wanted[each[0]]), _natural_key(each[1])))
+        order = sorted(chosen.values(), key=lambda choice: (wanted.index(wanted[choice[0]]), _natural_key(choice[1])))
         return all(self._give(device) for _, device in order)
 
 

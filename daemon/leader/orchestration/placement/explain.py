@@ -145,7 +145,7 @@ def _examine(scheduler: Scheduler, candidate: Candidate, entry: why_pb2.WhyTask)
         found = scheduler.examine(candidate)
     except Refused:
         return  # no host can fit, and the reason already says why
-    found.sort(key=lambda each: len(each[1]))
+    found.sort(key=lambda item: len(item[1]))
     for node, refusals in found[:HOSTS_SHOWN_MAX]:
         host = entry.hosts.add(node=node.meta.name)
         host.against.extend(_format_refusals(node.meta.name, refusals))

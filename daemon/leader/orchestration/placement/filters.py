@@ -337,7 +337,7 @@ def permission_filters(
     if not asked:
         return
     asker = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
-    key = (*asked, asker, *(each.SerializeToString(deterministic=True) for each in permissions))
+    key = (*asked, asker, *(permission.SerializeToString(deterministic=True) for permission in permissions))
     column, lacking = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
     for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
         refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]

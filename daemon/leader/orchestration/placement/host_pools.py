@@ -15,9 +15,9 @@ def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str
         return
     tenants = sorted(draft.store.table(objects.Tenant), key=lambda tenant: tenant.meta.name)
     pools = [
-        (each, draft.isolate(each.meta.id, constraints.parse_all, each.host_constraints))
-        for each in tenants
-        if each.host_constraints
+        (tenant, draft.isolate(tenant.meta.id, constraints.parse_all, tenant.host_constraints))
+        for tenant in tenants
+        if tenant.host_constraints
     ]
     for node_id in sorted(ids & nodes.keys()):
         if draft.full:

@@ -120,7 +120,7 @@ class Hosts:
 
         def make() -> tuple[Numbers, Sequence[V]]:
             numbers: dict[V, int] = {}
-            column = self._numbers(numbers.setdefault(each, len(numbers)) for each in self._table.values(key, of))
+            column = self._numbers(numbers.setdefault(value, len(numbers)) for value in self._table.values(key, of))
             return column, list(numbers)
 
         return self._table.once(key, make)
@@ -139,7 +139,7 @@ class Hosts:
 
         def make() -> tuple[objects.Image, Numbers | None]:  # the image is kept, so that no other gets its identity
             absent = np.ones(self.count, dtype=np.int64)
-            absent[[self.index[each] for each in image.node_ids if each in self.index]] = 0
+            absent[[self.index[node_id] for node_id in image.node_ids if node_id in self.index]] = 0
             return image, absent if 0 < absent.sum() < self.count else None
 
         return self._table.once(("image", id(image)), make)[1] if image.node_ids else None

@@ -30,7 +30,7 @@ def hosts_without_room(draft: Draft, task: objects.Task, node_ids: Container[str
     """Returns the hosts whose message has no room for this task. Costs nothing for a task of ordinary size."""
     if not task.revision_id or (size_bytes := size_with_spec(task)) < LARGE_TASK_BYTES:
         return ()
-    stored = {each.meta.id: each for each in draft.store.table(objects.Task).where(_is_large_on_host)}
+    stored = {other.meta.id: other for other in draft.store.table(objects.Task).where(_is_large_on_host)}
     taken: Counter[str] = Counter()
     for other in (stored | draft.changed(objects.Task)).values():
         if other is not None and other.node_id in node_ids and _is_large_on_host(other):

@@ -76,9 +76,9 @@ class Queue:
         for priority in sorted(levels, reverse=True):
             tenants = [self._of_tenant(samples) for samples in levels[priority].values()]
             while turn := [(first, rest) for rest in tenants if (first := next(rest, None)) is not None]:
-                turn.sort(key=lambda each: each[0][0].age)
+                turn.sort(key=lambda units: units[0][0].age)
                 tenants = [rest for _, rest in turn]
-                yield from (self._precedences.unit([each.task for each in first]) for first, _ in turn)
+                yield from (self._precedences.unit([candidate.task for candidate in first]) for first, _ in turn)
 
     def _of_tenant(self, samples: list[Task]) -> Iterator[list[PendingTask]]:
         """Yields one tenant's units, oldest first; a group is as old as its oldest task."""
@@ -88,14 +88,14 @@ class Queue:
             if group := self._precedences.of(task).group:
                 groups.setdefault((task.app, group), []).extend(self._due(task.service_id))
             else:
-                alone.append([each] for each in self._due(task.service_id))
+                alone.append([candidate] for candidate in self._due(task.service_id))
         return heapq.merge(*alone, sorted(map(sorted, filter(None, groups.values()))))
 
     def _due(self, service_id: str) -> Iterator[PendingTask]:
         stored = self._stored[service_id].rows if service_id in self._stored else ()
-        kept: Iterator[PendingTask] = (each for each in stored if each.age[1] not in self._changed)
-        for each in heapq.merge(kept, sorted(self._new[service_id])) if service_id in self._new else kept:
-            if each.not_before_unix_ms > self._draft.now_unix_ms:
-                self._draft.wake_at(each.not_before_unix_ms)
-            elif (settled := self._settled.get(service_id)) is None or not settled(each):
-                yield each
+        kept: Iterator[PendingTask] = (candidate for candidate in stored if candidate.age[1] not in self._changed)
+        for candidate in heapq.merge(kept, sorted(self._new[service_id])) if service_id in self._new else kept:
+            if candidate.not_before_unix_ms > self._draft.now_unix_ms:
+                self._draft.wake_at(candidate.not_before_unix_ms)
+            elif (settled := self._settled.get(service_id)) is None or not settled(candidate):
+                yield candidate

@@ -176,24 +176,28 @@ class Preemption:
             asked.memory_reserved_bytes - hosts.memory_free_bytes.item(row) if asked.memory_reserved_bytes else 0,
             1 - hosts.addresses_free.item(row),
         )
-        ending = [each for each in self._occupant_table().on(row) if self._ends(each)]
+        ending = [occupant for occupant in self._occupant_table().on(row) if self._ends(occupant)]
         others = self._possible_victims(task, row, level)
         needed = self._holders(task, row, ending, others)
         if needed is None:
             return None
         freed = Amount(0, 0, 0)
-        for each in [*ending, *others]:
-            freed = freed.plus(each.amount)
+        for occupant in [*ending, *others]:
+            freed = freed.plus(occupant.amount)
         if not freed.covers(short):
             return None
         with _ReleasedDevices(self._scheduler, row, task, [*ending, *others]) as devices:
             if not devices.enough():
                 return None
             victims = []
-            for each in others:
-                without = freed.minus(each.amount)
-                if each.task.meta.id in needed or not without.covers(short) or not devices.enough_with(each.task):
-                    victims.append(each)
+            for occupant in others:
+                without = freed.minus(occupant.amount)
+                if (
+                    occupant.task.meta.id in needed
+                    or not without.covers(short)
+                    or not devices.enough_with(occupant.task)
+                ):
+                    victims.append(occupant)
                 else:
                     freed = without
         return victims
@@ -204,28 +208,32 @@ class Preemption:
     def _possible_victims(self, task: objects.Task, row: int, level: int) -> list[Occupant]:
         """Returns the possible victims up to that priority, most worth keeping first. Leaves out those beyond a
         disruption budget and those that the task has a required affinity to."""
-        near = {each.service for each in spec_of(task).placement.affinities if each.required and not each.anti}
+        near = {
+            affinity.service
+            for affinity in spec_of(task).placement.affinities
+            if affinity.required and not affinity.anti
+        }
         found = [
-            each
-            for each in self._occupant_table().on(row)
-            if each.priority <= level
-            and not self._ends(each)
+            occupant
+            for occupant in self._occupant_table().on(row)
+            if occupant.priority <= level
+            and not self._ends(occupant)
             and not (
                 near
-                and (each.task.meta.tenant, each.task.app) == (task.meta.tenant, task.app)
-                and each.task.service in near
+                and (occupant.task.meta.tenant, occupant.task.app) == (task.meta.tenant, task.app)
+                and occupant.task.service in near
             )
         ]
         found.sort(key=self._kept_key)
         taken: dict[str, int] = {}
         kept: set[str] = set()
-        for each in reversed(found):
-            spare = self._spare(each.task.service_id)
-            if each.serving and spare.bound:
-                taken[each.task.service_id] = taken.get(each.task.service_id, 0) + 1
-                if taken[each.task.service_id] > spare.count:
-                    kept.add(each.task.meta.id)
-        return [each for each in found if each.task.meta.id not in kept] if kept else found
+        for occupant in reversed(found):
+            spare = self._spare(occupant.task.service_id)
+            if occupant.serving and spare.bound:
+                taken[occupant.task.service_id] = taken.get(occupant.task.service_id, 0) + 1
+                if taken[occupant.task.service_id] > spare.count:
+                    kept.add(occupant.task.meta.id)
+        return [occupant for occupant in found if occupant.task.meta.id not in kept] if kept else found
 
     def _holders(
         self, task: objects.Task, row: int, ending: Sequence[Occupant], others: Sequence[Occupant]
@@ -233,11 +241,11 @@ class Preemption:
         """Returns the ids of those of `others` whose ports the task needs, or None if some other task holds one."""
         needed: set[str] = set()
         for port in self._scheduler.ports_of(task):
-            held = sum(self._clashes(each.task, port) for each in ending if not ended(each.task))
-            for each in others:
-                if count := self._clashes(each.task, port):
+            held = sum(self._clashes(occupant.task, port) for occupant in ending if not ended(occupant.task))
+            for other in others:
+                if count := self._clashes(other.task, port):
                     held += count
-                    needed.add(each.task.meta.id)
+                    needed.add(other.task.meta.id)
             if held < self._scheduler.hosts.count_port(row, port):
                 return None
         return needed
@@ -246,18 +254,18 @@ class Preemption:
         return sum(clash(port, taken) for taken in self._scheduler.ports_of(task))
 
     def _harm(self, victims: Sequence[Occupant]) -> tuple[int, ...]:
-        priorities = [each.priority for each in victims]
+        priorities = [victim.priority for victim in victims]
         lost: dict[str, int] = {}
-        for each in victims:
-            lost[each.task.service_id] = lost.get(each.task.service_id, 0) + each.serving
-        costly = sum(each.costly for each in victims)
+        for victim in victims:
+            lost[victim.task.service_id] = lost.get(victim.task.service_id, 0) + victim.serving
+        costly = sum(victim.costly for victim in victims)
         costly += sum(count > self._spare(service_id).count for service_id, count in lost.items())
         return (
             max(priorities, default=ENDING),
             costly,
             len(victims),
             sum(priorities),
-            sum(each.serving for each in victims),
+            sum(victim.serving for victim in victims),
         )
 
     def _kept_key(self, held: Occupant) -> tuple[object, ...]:
@@ -272,13 +280,13 @@ class Preemption:
             self._victim_ids.add(victim.task.meta.id)
             self._occupant_table().set_priority(victim.task, ENDING)
             self._take_spare(victim.task, 1)
-        ending = [each for each in self._occupant_table().on(row) if self._ends(each)]
+        ending = [occupant for occupant in self._occupant_table().on(row) if self._ends(occupant)]
         with _ReleasedDevices(self._scheduler, row, task, ending):
             self._scheduler.promise(row, task)
         stopped = [victim.task for victim in victims]
-        before = [each.task for each in ending if all(each is not victim for victim in victims)]
+        before = [occupant.task for occupant in ending if all(occupant is not victim for victim in victims)]
         if victims:  # what else ends there may be for others
-            before = [each for each in before if each.preempted.task_id == task.meta.id]
+            before = [other for other in before if other.preempted.task_id == task.meta.id]
         return PreemptionPlan(task, self._scheduler.hosts.nodes[row], stopped, before)
 
     def _spare(self, service_id: str) -> Spare:
@@ -300,7 +308,7 @@ class _ReleasedDevices:
         self._stock = scheduler.hosts.devices
         self._row = row
         self._asked = spec_of(task).resources.devices
-        self._tasks = [each.task for each in tasks] if self._asked else ()
+        self._tasks = [occupant.task for occupant in tasks] if self._asked else ()
         self._held: dict[str, Sequence[objects.AllottedDevice]] = {}
 
     def __enter__(self) -> _ReleasedDevices:

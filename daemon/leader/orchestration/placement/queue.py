@@ -87,7 +87,7 @@ def _place_unit(draft: Draft, turns: PlacementPass, starts: _StartLimiter, unit:
     else:
         draft.wake_at(draft.now_unix_ms + TURN_MS)
         found = Attempt(reasons=_reasons(unit, first, _NOT_YET))
-        turns.queue.pass_over(first.service_id, lambda each: each.reason == (_NOT_YET, ()))
+        turns.queue.pass_over(first.service_id, lambda candidate: candidate.reason == (_NOT_YET, ()))
     starts.count(first.meta.tenant, len(found.placed))
     return len(unit.tasks) * (TASK_WEIGHT if found.placed else 1) if found.into(draft, turns.precedences) else 0
 
@@ -192,7 +192,7 @@ class PlacementPass:
         for key in table.group_keys(_priority):
             services = table.grouped(_priority, key)
             if self.precedences.of_service(services[0]).priority < highest:
-                lower.update(dict.fromkeys(each.meta.id for each in services))
+                lower.update(dict.fromkeys(service.meta.id for service in services))
         lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # a rollback may change its priority
         yield from self.census.of_services(lower)
         yield from (task for task in self.census.where(_ending) if task.service_id not in lower)
@@ -243,7 +243,10 @@ class PlacementPass:
         reason = known[1], tuple(known[2])
         held = self.census.slots_on_hosts(service_id)
         self.queue.pass_over(
-            service_id, lambda each: each.version == version and each.reason == reason and each.slot not in held
+            service_id,
+            lambda candidate: (
+                candidate.version == version and candidate.reason == reason and candidate.slot not in held
+            ),
         )
 
     def reserve_ahead(self, priority: int) -> None:
@@ -257,7 +260,7 @@ class PlacementPass:
 
     def unit_of(self, task: objects.Task) -> Unit | None:
         """Returns the task's unit, or None if the task is not due."""
-        return next((unit for unit in self.units if any(each.meta.id == task.meta.id for each in unit.tasks)), None)
+        return next((unit for unit in self.units if any(member.meta.id == task.meta.id for member in unit.tasks)), None)
 
     def dry_run(self, unit: Unit) -> Attempt:
         """Returns what `attempt` would, but reserves nothing."""
@@ -341,9 +344,9 @@ class PlacementPass:
         tasks = self._draft.tasks_of(service_id)
         ending = (service, *sharing_services(self._draft, service)) if service is not None else ()
         rooms = [
-            budget_status(each, self._draft.tasks_of(each.meta.id), self._nodes).room
-            for each in ending
-            if has_budget(each.spec)
+            budget_status(task, self._draft.tasks_of(task.meta.id), self._nodes).room
+            for task in ending
+            if has_budget(task.spec)
         ]
         if rooms:
             return Spare(min(rooms), True)

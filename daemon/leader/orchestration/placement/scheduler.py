@@ -272,7 +272,9 @@ class Scheduler:
             filters = [*pool_filters(self.hosts, task.meta.tenant)]
             filters += fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(spec_of(task)))
             if spec_of(task).job.once and any(volume.node_id for volume in candidate.volumes):
-                filters = [each for each in filters if each.refusal.kind != DISK]  # it may be there to free space
+                filters = [
+                    placement_filter for placement_filter in filters if placement_filter.refusal.kind != DISK
+                ]  # it may be there to free space
             filters += runtime_filters(self.hosts, spec_of(task).container)
             filters += listener_filters(self.hosts, self.ports_of(task))
             filters += permission_filters(self.hosts, task, self._permissions, task.meta.tenant in self._isolated)
@@ -349,8 +351,8 @@ class Scheduler:
                 f"{names_text(names, 'volumes')} on {self._node_name(node_id)}"
                 for node_id, names in sorted(by_node.items())
             )
-            *_, other, most = sorted(by_node, key=lambda each: (len(by_node[each]), each))
-            volume = next(each for each in candidate.volumes if each.node_id == other)
+            *_, other, most = sorted(by_node, key=lambda node_id: (len(by_node[node_id]), node_id))
+            volume = next(volume for volume in candidate.volumes if volume.node_id == other)
             move = f"fairway volume move {volume.app}/{volume.meta.name} {self._node_name(most)}"
             return Placement(
                 None, f"its volumes are on different hosts: {where}; bring them together, as with `{move}`"

@@ -65,9 +65,11 @@ class VolumePlacement:
     def _needing_work(self, ids: Iterable[str]) -> list[Volume]:
         """Returns the volumes that may need a step. A new reason must also be added to the index in raft/schema.py."""
         table = self._draft.store.table(Volume)
-        stored = (volume for each in ids if (volume := table.get(each)) is not None)
-        found = (each for each in stored if not all(map(self._is_host_usable, table.kind.indexes["rests_on"](each))))
-        return sorted(found, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
+        stored = (volume for volume_id in ids if (volume := table.get(volume_id)) is not None)
+        found = (
+            volume for volume in stored if not all(map(self._is_host_usable, table.kind.indexes["rests_on"](volume)))
+        )
+        return sorted(found, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
 
     def _is_host_usable(self, node_id: object) -> bool:
         node = self._nodes.get(str(node_id))
@@ -81,8 +83,8 @@ class VolumePlacement:
         claim = volume.claim
         if volume.problem or claim.revoked or claim.state == Claim.STATE_EXPIRED:
             return True
-        hosts = filter(None, (volume.node_id, *(each.node_id for each in volume.copies)))
-        return not all(map(self._is_host_usable, hosts)) or any(each.problem for each in volume.copies)
+        hosts = filter(None, (volume.node_id, *(copy.node_id for copy in volume.copies)))
+        return not all(map(self._is_host_usable, hosts)) or any(copy.problem for copy in volume.copies)
 
     def refusals(self, group: Group, failover: bool, among: Iterable[str] | None = None) -> dict[str, str]:
         """Returns, for each other host (or those in `among`), why it cannot take the group; empty if it can. Each
@@ -93,14 +95,16 @@ class VolumePlacement:
                 why = next(iter(availability_refusals(node)), None) or self._draft.pools.refusal(node, group.volumes)
                 found[node.meta.id] = why.verb_one if why else _lacks_data(group, node) if failover else ""
         for candidate in self._candidates(group) if "" in found.values() else ():
-            for node, against in self._scheduler.examine(candidate, [each for each, why in found.items() if not why]):
+            for node, against in self._scheduler.examine(
+                candidate, [node_id for node_id, why in found.items() if not why]
+            ):
                 if against:
                     found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
         return found
 
     def runs_on(self, group: Group, node_id: str) -> bool:
         """Returns whether that host would take the group's tasks, if it had their data."""
-        verdicts = (self._scheduler.examine(each, [node_id]) for each in self._candidates(group))
+        verdicts = (self._scheduler.examine(candidate, [node_id]) for candidate in self._candidates(group))
         is_refused = any(against for verdict in verdicts for _, against in verdict)
         return not is_refused and not availability_refusals(self._nodes[node_id])
 
@@ -117,11 +121,13 @@ class VolumePlacement:
         """Returns the eligible host with the newest data, and reserves room there for the group's tasks."""
 
         def rank(node_id: str) -> tuple[int, int, str]:
-            copies = [claims.copy_on(each, node_id) or VolumeCopy() for each in group.volumes]
+            copies = [claims.copy_on(volume, node_id) or VolumeCopy() for volume in group.volumes]
             held = len(self._draft.store.table(Volume).by("node", node_id))
-            return -min(each.taken_unix_ms for each in copies), held, self._nodes[node_id].meta.name
+            return -min(copy.taken_unix_ms for copy in copies), held, self._nodes[node_id].meta.name
 
-        best = min((each for each, why in self.refusals(group, failover).items() if not why), key=rank, default=None)
+        best = min(
+            (node_id for node_id, why in self.refusals(group, failover).items() if not why), key=rank, default=None
+        )
         if best is None:
             return None
         for candidate in self._candidates(group):
@@ -130,8 +136,8 @@ class VolumePlacement:
 
     def _tidy(self, volume: Volume) -> None:
         draft = self._draft
-        for each in [each for each in volume.copies if each.node_id not in self._nodes]:
-            draft.edit(volume).copies.remove(each)
+        for copy in [copy for copy in volume.copies if copy.node_id not in self._nodes]:
+            draft.edit(volume).copies.remove(copy)
         if volume.HasField("conversion"):
             stop_users(draft, volume, f"volume {volume.meta.name} is converted")
         if in_trash(volume) and volume.node_id not in self._nodes and not claims.complete_copies(volume):
@@ -159,20 +165,20 @@ class VolumePlacement:
                 self._draft.edit(task).fenced = True  # it never started: no task does before its volumes exist
             claims.unbind(self._draft.edit(volume), self._draft.new_id)
         elif volume.storage.driver != MEMORY:
-            seen.update(each.meta.id for each in group.volumes if each.created)
+            seen.update(other.meta.id for other in group.volumes if other.created)
             self._plan_group(group, down, drains)
 
     def _plan_group(self, group: Group, down: bool, drains: bool) -> None:
         volumes = group.volumes
-        if any(each.search.restored for each in volumes):
+        if any(volume.search.restored for volume in volumes):
             return
         self._revoke(group)
         volumes = group.volumes
-        if any(each.HasField("move") for each in volumes):
+        if any(volume.HasField("move") for volume in volumes):
             self._move(group, down)
-        elif group.home is None or any(each.claim.state == Claim.STATE_EXPIRED for each in volumes):
+        elif group.home is None or any(volume.claim.state == Claim.STATE_EXPIRED for volume in volumes):
             self._recover(group)
-        elif down or any(each.problem for each in volumes):
+        elif down or any(volume.problem for volume in volumes):
             self._undo_move(group)
         elif (
             drains
@@ -180,7 +186,7 @@ class VolumePlacement:
             and not group.why_pinned(by_itself=True)
             and not why_busy(self._draft, group)
         ):
-            retry_unix_ms = max(each.failure.unix_ms for each in volumes) + MOVE_RETRY_MS
+            retry_unix_ms = max(volume.failure.unix_ms for volume in volumes) + MOVE_RETRY_MS
             if self._draft.now_unix_ms < retry_unix_ms:
                 self._draft.wake_at(retry_unix_ms)
             elif (target := self._target(group, failover=False)) is not None:
@@ -188,23 +194,23 @@ class VolumePlacement:
 
     def _revoke(self, group: Group) -> None:
         """Revokes the claims, so that their leases expire, while a volume is broken and another host can take over."""
-        broken = any(each.problem and each.created for each in group.volumes) and _is_needed(group)
+        broken = any(volume.problem and volume.created for volume in group.volumes) and _is_needed(group)
         revoked = broken and "" in self.refusals(group, failover=True).values()
-        for each in group.volumes:
-            if each.claim.revoked != revoked:
-                self._draft.edit(each).claim.revoked = revoked
+        for volume in group.volumes:
+            if volume.claim.revoked != revoked:
+                self._draft.edit(volume).claim.revoked = revoked
 
     def _move(self, group: Group, down: bool) -> None:
         draft = self._draft
         volumes = group.volumes
-        move = next(each.move for each in volumes if each.HasField("move"))
+        move = next(volume.move for volume in volumes if volume.HasField("move"))
         target = self._nodes.get(move.node_id)
-        states = {each.claim.state for each in volumes}
-        copies = [claims.copy_on(each, move.node_id) or VolumeCopy() for each in volumes]
-        problems = [each.move.problem or each.problem for each in volumes]
+        states = {volume.claim.state for volume in volumes}
+        copies = [claims.copy_on(volume, move.node_id) or VolumeCopy() for volume in volumes]
+        problems = [volume.move.problem or volume.problem for volume in volumes]
         if target is None or target.state == objects.NODE_STATE_DOWN:
             group.give_up_move("the target is down")
-        elif any(each.move.node_id != move.node_id or each.removing for each in volumes):
+        elif any(volume.move.node_id != move.node_id or volume.removing for volume in volumes):
             group.give_up_move("the volumes of its tasks have changed")
         elif (refusal := draft.pools.refusal(target, volumes)) is not None:
             group.give_up_move(f"{target.meta.name} {refusal.verb_one}")
@@ -217,14 +223,14 @@ class VolumePlacement:
         elif states != {Claim.STATE_ACTIVE}:
             return
         elif move.drain and group.home.availability != objects.AVAILABILITY_DRAINING:
-            for each in volumes:
-                draft.edit(each).ClearField("move")
+            for volume in volumes:
+                draft.edit(volume).ClearField("move")
         elif all(map(_has_caught_up, volumes, copies)):
             running = [*filter(alive, group.holders)]
             within_budgets = not move.drain or all(may_disrupt(draft, task, self._nodes) for task in running)
             if within_budgets and not any(hand_over_first(draft, task) for task in running):
-                for each in volumes:
-                    draft.edit(each).claim.state = Claim.STATE_RELEASING
+                for volume in volumes:
+                    draft.edit(volume).claim.state = Claim.STATE_RELEASING
                 for task in running:
                     stop_and_replace(draft, task, f"its volumes move to {target.meta.name}")
 
@@ -235,35 +241,35 @@ class VolumePlacement:
         volumes = group.volumes
         up = home is not None and home.state == objects.NODE_STATE_READY
         ended = not any(map(claims.is_leased, volumes))
-        revoked = any(each.claim.revoked for each in volumes)
+        revoked = any(volume.claim.revoked for volume in volumes)
         if home is None:
-            lost = [each for each in volumes if not _survives_host_loss(each)]
+            lost = [volume for volume in volumes if not _survives_host_loss(volume)]
             if not lost and group.why_pinned(by_itself=False):
-                lost = [each for each in volumes if each.copies]
-            for each in map(draft.edit, lost if ended else ()):
-                each.ClearField("copies")  # forgotten, not deleted: they may be all that is left
-                claims.unbind(each, draft.new_id)
+                lost = [volume for volume in volumes if volume.copies]
+            for volume in map(draft.edit, lost if ended else ()):
+                volume.ClearField("copies")  # forgotten, not deleted: they may be all that is left
+                claims.unbind(volume, draft.new_id)
             needed = not lost
         else:
             needed = (revoked or not up) and _is_needed(group) and draft.now_unix_ms >= home.awaited_until_unix_ms
         if ended and needed and (target := self._target(group, failover=True)) is not None:
             group.fail_over(target)
         elif up and home is not None and not revoked:
-            for each in volumes:
-                if each.claim.state == Claim.STATE_EXPIRED:
-                    claims.grant(draft.edit(each), home, each.pool)
+            for volume in volumes:
+                if volume.claim.state == Claim.STATE_EXPIRED:
+                    claims.grant(draft.edit(volume), home, volume.pool)
 
     def _undo_move(self, group: Group) -> None:
         """Undoes a move whose target failed before any task used the volumes there."""
         volumes = group.volumes
-        if all(each.claim.state == Claim.STATE_GRANTED and not each.claim.lease_ms for each in volumes):
+        if all(volume.claim.state == Claim.STATE_GRANTED and not volume.claim.lease_ms for volume in volumes):
             target = self._target(group, failover=True) if all(map(_survives_host_loss, volumes)) else None
             if target is not None:
-                why = next((each.problem for each in volumes if each.problem), "the target is down")
+                why = next((volume.problem for volume in volumes if volume.problem), "the target is down")
                 group.fail_over(target)
-                for each in map(self._draft.edit, volumes):
-                    each.failover.loss_ms = 0
-                    claims.note_failure(each, f"it was not moved: {why}", self._draft.now_unix_ms)
+                for volume in map(self._draft.edit, volumes):
+                    volume.failover.loss_ms = 0
+                    claims.note_failure(volume, f"it was not moved: {why}", self._draft.now_unix_ms)
 
     def _keep_copies(self, volume: Volume) -> None:
         """Adds and discards copies of a healthy volume. One is discarded only when enough better ones are complete."""
@@ -276,13 +282,13 @@ class VolumePlacement:
             return
         if volume.removing or volume.problem or home is None or home.state != objects.NODE_STATE_READY:
             return
-        lasting = [each for each in claims.retained_copies(volume) if self._lasts(volume, each)]
-        whole = sorted((each for each in lasting if each.taken_unix_ms), key=self._keep_rank)
+        lasting = [copy for copy in claims.retained_copies(volume) if self._lasts(volume, copy)]
+        whole = sorted((copy for copy in lasting if copy.taken_unix_ms), key=self._keep_rank)
         spare = len(claims.retained_copies(volume)) < wanted + FAILING_COPIES_MAX
         if len(whole) >= wanted:
             if len(claims.retained_copies(volume)) > wanted:
-                for each in draft.edit(volume).copies:
-                    each.discard = each not in whole[:wanted]
+                for copy in draft.edit(volume).copies:
+                    copy.discard = copy not in whole[:wanted]
         elif len(lasting) < wanted and spare and (node := self._host_for_copy(volume)) is not None:
             pool = draft.pools.reserve(node, volume)
             draft.edit(volume).copies.add(id=draft.new_id(), node_id=node.meta.id, pool=pool)
@@ -306,19 +312,19 @@ class VolumePlacement:
     def _host_for_copy(self, volume: Volume) -> Node | None:
         """Returns a host for a new copy, ideally fitting its tasks, beside their other copies, in another zone."""
         draft = self._draft
-        taken = {volume.node_id, *(each.node_id for each in volume.copies)}
+        taken = {volume.node_id, *(copy.node_id for copy in volume.copies)}
         free = [node for node in self._nodes.values() if node.meta.id not in taken and not availability_refusals(node)]
         free = [node for node in free if draft.pools.refusal(node, [volume]) is None]
         if not free:
             self._waiting.add(volume.meta.id)
             return None
         group = Group(draft, volume, self._nodes)
-        fits = [self._scheduler.fits_but_for_room(each) for each in self._candidates(group)]
-        beside = {copy.node_id for each in group.volumes for copy in claims.retained_copies(each)}
-        zones = {self._nodes[each].meta.labels.get(ZONE_LABEL) for each in taken}
+        fits = [self._scheduler.fits_but_for_room(candidate) for candidate in self._candidates(group)]
+        beside = {copy.node_id for other in group.volumes for copy in claims.retained_copies(other)}
+        zones = {self._nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in taken}
 
         def rank(node: Node) -> tuple[int, bool, bool, int, str]:
-            misfits = sum(not each[self._scheduler.hosts.index[node.meta.id]] for each in fits)
+            misfits = sum(not fit_by_host[self._scheduler.hosts.index[node.meta.id]] for fit_by_host in fits)
             left = sum(draft.pools.left_bytes(node.meta.id, pool) for pool in node.description.storage.pools)
             return misfits, node.meta.id not in beside, node.meta.labels.get(ZONE_LABEL) in zones, -left, node.meta.name
 
@@ -327,22 +333,30 @@ class VolumePlacement:
 
 def why_busy(draft: Draft, group: Group) -> str:
     """Returns why no move can begin now; empty if one can."""
-    for each in group.volumes:
-        unsettled = each.HasField("claim") and each.claim.state != Claim.STATE_ACTIVE
-        if unsettled or each.HasField("move") or each.HasField("restore") or each.HasField("refill") or each.removing:
-            return f"volume {each.meta.name} is being created, moved, restored or removed"
-        if each.HasField("conversion"):
-            return f"volume {each.meta.name} is being converted"
-        if each.HasField("search"):
-            return f"the data of volume {each.meta.name} have not been found"
-        if clones_of(draft.store, each):
-            return f"volume {each.meta.name} is being cloned"
+    for volume in group.volumes:
+        unsettled = volume.HasField("claim") and volume.claim.state != Claim.STATE_ACTIVE
+        if (
+            unsettled
+            or volume.HasField("move")
+            or volume.HasField("restore")
+            or volume.HasField("refill")
+            or volume.removing
+        ):
+            return f"volume {volume.meta.name} is being created, moved, restored or removed"
+        if volume.HasField("conversion"):
+            return f"volume {volume.meta.name} is being converted"
+        if volume.HasField("search"):
+            return f"the data of volume {volume.meta.name} have not been found"
+        if clones_of(draft.store, volume):
+            return f"volume {volume.meta.name} is being cloned"
     return ""
 
 
 def _is_needed(group: Group) -> bool:
     """Returns whether the group is needed on another host. Volumes that nothing waits for can wait for their own."""
-    detached = any(each.removing and DriverCapability.ATTACH in capabilities(each.storage) for each in group.volumes)
+    detached = any(
+        volume.removing and DriverCapability.ATTACH in capabilities(volume.storage) for volume in group.volumes
+    )
     return (detached or any(map(alive, group.tasks))) and not group.why_pinned(by_itself=True)
 
 
@@ -355,15 +369,15 @@ def _survives_host_loss(volume: Volume) -> bool:
     """Returns whether the volume can be used without its current host."""
     if fails_over(volume.storage):
         return claims.outlives_host(volume)
-    return any(each.current for each in claims.complete_copies(volume))
+    return any(copy.current for copy in claims.complete_copies(volume))
 
 
 def _lacks_data(group: Group, node: Node) -> str:
     if not group.has_data(node.meta.id):
         return "has no complete copy"
-    for each in group.volumes:
-        if (copy := claims.copy_on(each, node.meta.id)) is not None:
-            newest = max(other.taken_unix_ms for other in claims.complete_copies(each))
-            if newest - copy.taken_unix_ms > (each.storage.interval_ms or INTERVAL_MS_DEFAULT):
+    for volume in group.volumes:
+        if (copy := claims.copy_on(volume, node.meta.id)) is not None:
+            newest = max(other.taken_unix_ms for other in claims.complete_copies(volume))
+            if newest - copy.taken_unix_ms > (volume.storage.interval_ms or INTERVAL_MS_DEFAULT):
                 return "has a much older copy than another host"
     return ""

@@ -59,15 +59,15 @@ class VolumeContext:
             *table.where(_is_suspect),
             *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer, *self.left_behind))),
         ]
-        found += (each for node in store.table(Node).where(_is_troubled) for each in table.by("node", node.meta.id))
-        return list({each.meta.id: each for each in found}.values())
+        found += (volume for node in store.table(Node).where(_is_troubled) for volume in table.by("node", node.meta.id))
+        return list({volume.meta.id: volume for volume in found}.values())
 
     def examine_takeovers(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
         """Updates `takeovers` for the next few volumes in turn; a thousand at once would stall the leader."""
-        copied = {each.meta.id: each for each in self.draft.store.table(Volume).where(_is_copied)}
+        copied = {volume.meta.id: volume for volume in self.draft.store.table(Volume).where(_is_copied)}
         for volume_id in self.takeovers.keys() - copied.keys():
             del self.takeovers[volume_id]
-        in_turn = [*(each for each in copied if each not in self.takeovers), *self.takeovers]
+        in_turn = [*(volume for volume in copied if volume not in self.takeovers), *self.takeovers]
         for volume_id in in_turn[:EXAMINED_MAX]:
             self.takeovers.pop(volume_id, None)
             self.takeovers[volume_id] = boundary.run(volume_id, _why_no_takeover, copied[volume_id], self) or ""
@@ -88,7 +88,7 @@ class VolumeContext:
         """Returns, by volume id, a copy in the trash that was ahead of that volume's present data."""
         table = self.draft.store.table(Volume)
         found = {}
-        for copy in sorted(table.where(_is_ahead), key=lambda each: (each.trash.since_unix_ms, each.meta.id)):
+        for copy in sorted(table.where(_is_ahead), key=lambda volume: (volume.trash.since_unix_ms, volume.meta.id)):
             volume = table.unique("name", (copy.meta.tenant, copy.app, copy.settings.name))
             if volume is not None and not copy.trash.foreign:
                 found[volume.meta.id] = whole_entry(copy)
@@ -99,7 +99,7 @@ class VolumeContext:
         """Returns, by the id of an anonymous volume, the oldest data that its slot has lost by a change of hosts."""
         table = self.draft.store.table(Volume)
         found: dict[str, Entry] = {}
-        for old in sorted(table.where(is_left_behind), key=lambda each: (each.trash.since_unix_ms, each.meta.id)):
+        for old in sorted(table.where(is_left_behind), key=lambda volume: (volume.trash.since_unix_ms, volume.meta.id)):
             volume = table.unique("name", (old.meta.tenant, old.app, old.settings.name))
             if volume is not None and old.trash.displaced:
                 found.setdefault(volume.meta.id, whole_entry(old))
@@ -113,7 +113,9 @@ def problems_of(volume: Volume, around: VolumeContext) -> list[VolumeProblem]:
     """Returns the volume's problems, worst first and at most one of each kind."""
     if volume.removing or not is_listed(volume):
         return []
-    return sorted((each for check in _CHECKS for each in check(volume, around)), key=lambda each: -each.level)
+    return sorted(
+        (problem for check in _CHECKS for problem in check(volume, around)), key=lambda problem: -problem.level
+    )
 
 
 def _is_copied(volume: Volume) -> bool:
@@ -147,7 +149,7 @@ def _was_fenced(task: objects.Task) -> bool:
 
 
 def _has(volume: Volume, kind: str) -> bool:
-    return any(each.kind == kind for each in volume.problems)
+    return any(problem.kind == kind for problem in volume.problems)
 
 
 def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
@@ -155,7 +157,7 @@ def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
     if volume.grow_problem:
         yield VolumeProblem(kind="not-grown", level=WARNING, message=volume.grow_problem, failure=True)
-    if failing := [each for each in claims.retained_copies(volume) if each.problem]:
+    if failing := [copy for copy in claims.retained_copies(volume) if copy.problem]:
         message = f"a copy fails: {failing[0].problem}"
         yield VolumeProblem(kind="copy-fails", level=WARNING, message=message, failure=True)
     if in_trash(volume):
@@ -200,9 +202,9 @@ def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="copies-missing", level=WARNING, message=f"{len(whole)} of {wanted} copies")
     interval_ms = volume.storage.interval_ms or INTERVAL_MS_DEFAULT
     limit_ms = interval_ms * (1 if _has(volume, "copy-lags") else LAG_INTERVALS_MAX)
-    late = [each for each in whole if (lag_ms(each, around.draft.now_unix_ms) or 0) > limit_ms]
+    late = [copy for copy in whole if (lag_ms(copy, around.draft.now_unix_ms) or 0) > limit_ms]
     if late and len(whole) - len(late) < wanted:
-        hosts = " and ".join(sorted(around.name_of(each.node_id) for each in late))
+        hosts = " and ".join(sorted(around.name_of(copy.node_id) for copy in late))
         lag = f"copies on {hosts} lag" if len(late) > 1 else f"copy on {hosts} lags"
         yield VolumeProblem(
             kind="copy-lags",
@@ -217,7 +219,7 @@ def _takeover(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if not volume.storage.copies or not claims.complete_copies(volume):
         return
     if (why := around.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
-        yield from (each for each in volume.problems if each.kind == "no-takeover")
+        yield from (problem for problem in volume.problems if problem.kind == "no-takeover")
     elif why:
         home = around.nodes.get(volume.node_id)
         lost = volume.claim.state == Claim.STATE_EXPIRED and (home is None or home.state == objects.NODE_STATE_DOWN)
@@ -230,11 +232,13 @@ def _why_no_takeover(volume: Volume, around: VolumeContext) -> str:
     group = Group(around.draft, volume, around.nodes)
     if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
         return why
-    hosts = [each.node_id for each in claims.complete_copies(volume)]
+    hosts = [copy.node_id for copy in claims.complete_copies(volume)]
     refusals = around.placement.refusals(group, failover=True, among=hosts)
     if "" in refusals.values():
         return ""
-    return "; ".join(sorted(f"{around.name_of(each)} {refusals[each]}" for each in hosts if each in refusals))
+    return "; ".join(
+        sorted(f"{around.name_of(node_id)} {refusals[node_id]}" for node_id in hosts if node_id in refusals)
+    )
 
 
 def _fence(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:

@@ -53,7 +53,7 @@ def _newest(volume: Volume, finds: Mapping[str, VolumeFind]) -> str | None:
 def _may_have_taken_over(volume: Volume) -> set[str]:
     """Returns the hosts that must report first: after a failover the old host still has data, so the first data
     found need not be the newest."""
-    return {volume.node_id, *(each.node_id for each in volume.copies)} if volume.storage.copies else set()
+    return {volume.node_id, *(copy.node_id for copy in volume.copies)} if volume.storage.copies else set()
 
 
 def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> None:
@@ -117,7 +117,7 @@ def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
         )
     lines += [
         f"{host} has data that may be out of date. To use them: fairway volume move {name} {host} --force"
-        for host in sorted(nodes[each].meta.name for each in finds if each in nodes and finds[each].kind)
+        for host in sorted(nodes[node_id].meta.name for node_id in finds if node_id in nodes and finds[node_id].kind)
     ]
     if volume.failover.kept_as:
         lines.append(

@@ -89,7 +89,7 @@ def ask(loads: Sequence[Load], present: int) -> Recommendation:
     if not known:
         problem = next((load.problem for load in loads if load.problem), "")
         return Recommendation(None, "no load of its tasks is known" + (f": {problem}" if problem else ""))
-    tasks, load = max(known, key=lambda each: each[0])
+    tasks, load = max(known, key=lambda item: item[0])
     if len(known) < len(found):
         unknown = next(load for tasks, load in found if tasks is None)
         if tasks < present:

@@ -103,11 +103,15 @@ def partition_replicas(
     in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
     dirty = []
     doubtful = []
-    for slot, each in found.clean.items():
-        if each.settled_at_unix_ms > now_unix_ms or each.node_id in to_leave or each.node_id not in nodes:
+    for slot, clean_slot in found.clean.items():
+        if (
+            clean_slot.settled_at_unix_ms > now_unix_ms
+            or clean_slot.node_id in to_leave
+            or clean_slot.node_id not in nodes
+        ):
             dirty.append(slot)
-        elif each.constrained or each.node_id in in_pools:
-            doubtful.append(each.task)
+        elif clean_slot.constrained or clean_slot.node_id in in_pools:
+            doubtful.append(clean_slot.task)
     found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced(doubtful, nodes))])
     return found
 
@@ -119,7 +123,13 @@ def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Compl
     if (found := _partition(draft, service, _completed)) is not None:
         latest = service.run_count
         kept = {run.number for run in service.runs}
-        found.mark_dirty([slot for slot, each in found.clean.items() if each.run != latest or not each.runs <= kept])
+        found.mark_dirty(
+            [
+                slot
+                for slot, clean_slot in found.clean.items()
+                if clean_slot.run != latest or not clean_slot.runs <= kept
+            ]
+        )
     return found
 
 
@@ -145,9 +155,9 @@ def _serving(tasks: list[objects.Task]) -> ServingTask | None:
         return None
     if len(tasks) > 1 + HISTORY_PER_SLOT_MAX or task.status.health == objects.HEALTH_UNHEALTHY:
         return None
-    if task.status.primary or task.hand_over_unix_ms or any(each.status.written and gone(each) for each in tasks):
+    if task.status.primary or task.hand_over_unix_ms or any(task.status.written and gone(task) for task in tasks):
         return None
-    if task.zone or any(each.shares_with or each.HasField("absence") for each in tasks):
+    if task.zone or any(task.shares_with or task.HasField("absence") for task in tasks):
         return None
     return ServingTask(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
 

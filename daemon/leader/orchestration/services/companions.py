@@ -34,7 +34,7 @@ def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] |
         like = None if task.generation == service.generation else task
         if why := leave_reason(draft, task):
             stop_task(draft, task, why)
-            if not any(each.meta.id != task.meta.id and not ended(each) for each in here):
+            if not any(other.meta.id != task.meta.id and not ended(other) for other in here):
                 create_task(draft, service, task.slot, like=like, attempt=task.attempt)
         elif len(here) == 1 and owner_was_replaced(draft, task):
             create_task(draft, service, task.slot, like=like)
@@ -63,7 +63,7 @@ def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapp
         if not serving(sharer) or not owner_was_replaced(draft, sharer):
             continue
         tasks = draft.tasks_of(service.meta.id, (sharer.slot,))
-        others = [each for each in tasks if wanted(each) and each.meta.id != sharer.meta.id]
+        others = [other for other in tasks if wanted(other) and other.meta.id != sharer.meta.id]
         if not others:
             return True  # its replacement is about to be created
         last = max(others, key=age_key)

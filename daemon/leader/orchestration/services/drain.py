@@ -48,7 +48,7 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
                 tied.append(task)
         if not tied:
             continue
-        moving = [each for each in draft.volumes() if each.node_id == node.meta.id and each.HasField("move")]
+        moving = [volume for volume in draft.volumes() if volume.node_id == node.meta.id and volume.HasField("move")]
         # The others stop when most of their data have moved.
         due = {task.meta.id: task for task in tied if not any(uses(task, volume) for volume in moving)}
         for task in sorted(due.values(), key=age_key):
@@ -80,7 +80,9 @@ def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Stops the tasks of isolated tenants that have held up a drain for too long, whether by a disruption budget or
     by a replacement that never becomes ready."""
     for node in _draining(draft, nodes) if draft.strictness.isolated else ():
-        began = [each.since_unix_ms for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING]
+        began = [
+            cordon.since_unix_ms for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING
+        ]
         if not any(began):
             continue
         for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
@@ -108,7 +110,7 @@ def _draining(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.N
 
 
 def _drains(node: objects.Node) -> bool:
-    asked = (node.availability, *(each.availability for each in cordons_of(node)))
+    asked = (node.availability, *(cordon.availability for cordon in cordons_of(node)))
     return objects.AVAILABILITY_DRAINING in asked and node.state != objects.NODE_STATE_DOWN
 
 
@@ -135,6 +137,6 @@ def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     others = filter(alive, draft.tasks_of(task.service_id, (task.slot,)))
     waiting = [other for other in others if not assigned(other)]
     refused = any(other.status.message and not other.attempt for other in waiting)
-    if refused and any(each.allow_downtime for each in cordons_of(node)):
+    if refused and any(cordon.allow_downtime for cordon in cordons_of(node)):
         return True
     return any(hindered_by(other, reason) for other in waiting for reason in lasting_obstacles(task))

@@ -34,7 +34,7 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     The current holder keeps an address while it is fit. Otherwise it goes to the host with the most ready tasks of
     its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal assigns none.
     """
-    of_cluster = {each.ip: each for each in draft.store.table(ClusterAddress) if each.ip}
+    of_cluster = {address.ip: address for address in draft.store.table(ClusterAddress) if address.ip}
     wanted = {} if is_rehearsal(draft.store) else {**_wanted(draft), **{address: [] for address in of_cluster}}
     held = {
         lease.meta.name.removeprefix(FLOATING_PREFIX): lease
@@ -47,15 +47,15 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
 
     def place(address: str) -> None:
         lease = held.get(address)
-        services = list(filter(None, (draft.store.get(objects.Service, each) for each in wanted[address])))
-        routed = any(each.spec.http.routes for each in services)
+        services = list(filter(None, (draft.store.get(objects.Service, service_id) for service_id in wanted[address])))
+        routed = any(service.spec.http.routes for service in services)
         holder = nodes.get(lease.holder_id) if lease is not None else None
         if (own := of_cluster.get(address)) is not None:
             allowed = allowed_hosts(own)
             in_site = _anywhere if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
             able = _best_for_cluster(draft, allowed, in_site, holder)
         else:
-            needed = [text for each in services for text in each.spec.constraints]
+            needed = [text for service in services for text in service.spec.constraints]
             in_site = _site_of(address, holder, nodes, needed) if stretched else _anywhere
             if holder is not None and _may_keep(draft, holder, routed, wanted[address]) and in_site(holder):
                 return
@@ -88,7 +88,9 @@ def _site_of(
     the same range. Among the sites with a host that meets `needed`, that is the holder's, or else those whose host
     addresses share the longest prefix with it."""
     parsed = constraints.parse_all(needed)
-    hosts = [node for node in nodes.values() if all(each.allows(node) for each in parsed)] or list(nodes.values())
+    hosts = [node for node in nodes.values() if all(constraint.allows(node) for constraint in parsed)] or list(
+        nodes.values()
+    )
     if holder is not None and any(zone_of(node) == zone_of(holder) for node in hosts):
         zones = {zone_of(holder)}
     else:

@@ -75,7 +75,7 @@ def has_timely_run(service: objects.Service, now_unix_ms: int) -> bool:
     if (cron := schedule_of(service)) is None:
         return False
     following = filter(None, (cron.next_after(run.started_unix_ms) for run in going(service)))
-    return any(now_unix_ms < (cron.next_after(each) or each) for each in following)
+    return any(now_unix_ms < (cron.next_after(due_unix_ms) or due_unix_ms) for due_unix_ms in following)
 
 
 def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = False) -> None:

@@ -71,7 +71,7 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, r
         task = draft.edit(task)
         task.absence.kept, task.status.message = False, task.status.message.removesuffix(KEPT_SUFFIX)
     of_slot = draft.tasks_of(task.service_id, (task.slot,))
-    in_slot = [each for each in of_slot if each.run == task.run and each.meta.id != task.meta.id]
+    in_slot = [other for other in of_slot if other.run == task.run and other.meta.id != task.meta.id]
     back = node.state != objects.NODE_STATE_DOWN
     may_resume = resumable(task) and _has_place(draft, task, service, in_slot)
     if resumable(task) and not may_resume and is_job(service.spec):
@@ -102,8 +102,8 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, r
 
 def _is_relieved(draft: Draft, service: objects.Service, was_primary: bool) -> bool:
     """Returns whether a task of the service can take the traffic of a lost one."""
-    takers = (each for each in draft.tasks_of(service.meta.id) if serving(each) and gets_traffic(service, each))
-    return any(each.status.primary or not was_primary for each in takers)
+    takers = (task for task in draft.tasks_of(service.meta.id) if serving(task) and gets_traffic(service, task))
+    return any(successor.status.primary or not was_primary for successor in takers)
 
 
 def _is_given_up(node: objects.Node) -> bool:
@@ -136,11 +136,11 @@ def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_sl
         if owner is None or not (alive(owner) or resumable(owner)):
             return False
     if is_job(service.spec):
-        run = next((each for each in service.runs if each.number == task.run), None)
+        run = next((run for run in service.runs if run.number == task.run), None)
         if run is None or not run.finished_unix_ms:
             return run is not None
         return wanted(task) and run.number == service.run_count and run.outcome != objects.JobRun.OUTCOME_STOPPED
-    versions = {service.generation, *(each.generation for each in in_slot if wanted(each))}
+    versions = {service.generation, *(other.generation for other in in_slot if wanted(other))}
     return _is_in_range(task, service) and (wanted(task) or task.generation in versions)
 
 
@@ -166,9 +166,9 @@ def _is_accounted_for(draft: Draft, task: objects.Task) -> bool:
 
 
 def _resume(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> None:
-    for each in in_slot:
-        if not assigned(each):
-            draft.delete(each)
+    for other in in_slot:
+        if not assigned(other):
+            draft.delete(other)
     if is_job(service.spec):
         reopen_run(draft.edit(service), task.run)
     replacements = [other for other in _successors(task, in_slot) if other.generation == task.generation]

@@ -77,7 +77,7 @@ def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
             break
         app = draft.store.table(objects.App).unique("name", key)
         services = draft.store.table(objects.Service).ids_by("app", key)
-        if app is None or any(draft.get(objects.Service, each) is not None for each in services):
+        if app is None or any(draft.get(objects.Service, service_id) is not None for service_id in services):
             continue
         if not draft.isolate(app.meta.id, _remove_app, draft, app, used):
             staying.add(key)
@@ -197,8 +197,8 @@ Name = tuple[str, str, str]  # tenant, app, name within the app
 
 def remove_volumes(draft: Draft) -> None:
     """Advances the removal of all marked volumes. Hosts report deleted data (daemon/leader/reports/plan.py)."""
-    marked = (each.meta.id for each in draft.store.table(objects.Volume).by("removing", True))
-    removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
+    marked = (volume.meta.id for volume in draft.store.table(objects.Volume).by("removing", True))
+    removing = [volume for volume_id in marked if (volume := draft.get(objects.Volume, volume_id)) is not None]
     if not removing:
         return
     used, external = _used(draft, {(volume.meta.tenant, volume.app) for volume in removing})
@@ -234,9 +234,13 @@ def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]
     external: set[str] = set()
     table = draft.store.table(objects.Service)
     tasks = draft.store.table(objects.Task)
-    stored = [*table.where(uses_external), *(each for app in apps for each in table.by("app", app))]
-    present = [*tasks.where(_has_external_volumes), *(each for app in apps for each in tasks.by("app", app))]
-    services = [service for each in stored if (service := draft.get(objects.Service, each.meta.id)) is not None]
+    stored = [*table.where(uses_external), *(service for app in apps for service in table.by("app", app))]
+    present = [*tasks.where(_has_external_volumes), *(task for app in apps for task in tasks.by("app", app))]
+    services = [
+        service
+        for stored_service in stored
+        if (service := draft.get(objects.Service, stored_service.meta.id)) is not None
+    ]
     users: list[objects.Service | objects.Task] = [*services]
     users += [task for task in present if not gone(task) and not task.fenced]
     for user in users:

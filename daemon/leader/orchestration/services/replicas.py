@@ -161,7 +161,7 @@ class Slots:
     @cached_property
     def clean_template(self) -> list[objects.Task]:
         """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
-        old = (each.task for each in self.rest.clean.values() if each.generation != self.service.generation)
+        old = (slot.task for slot in self.rest.clean.values() if slot.generation != self.service.generation)
         return heapq.nsmallest(1, old, key=age_key)
 
     def current(self, task: objects.Task) -> bool:
@@ -191,7 +191,7 @@ def plan_service(
     slots.misfits = misfits(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.rest.clean
-    filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in clean.values())])
+    filled = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
     _mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
@@ -252,7 +252,7 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
 def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[ServingTask]) -> Slots:
     slots = Slots(service, [], rest=rest)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    slots.clean_fresh = [each.generation for each in rest.clean.values()].count(service.generation)
+    slots.clean_fresh = [clean_slot.generation for clean_slot in rest.clean.values()].count(service.generation)
     slots.has_older = slots.clean_fresh < len(rest.clean)
     _add_tasks(draft, slots, draft.tasks_of(service.meta.id, only))
     return slots
@@ -520,7 +520,7 @@ def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, 
     generation = service.generation
     dirty = []
     left = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
-    for slot in sorted(slot for slot, each in clean.items() if each.generation != generation):
+    for slot in sorted(slot for slot, clean_slot in clean.items() if clean_slot.generation != generation):
         if slot in closed or left:
             dirty.append(slot)
             left -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)

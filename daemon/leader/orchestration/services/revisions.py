@@ -111,7 +111,7 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
     while len(after.revisions) > REVISIONS_MAX:
         del after.revisions[int(after.revisions[0].generation == after.transition.kept_generation)]
     if after.ByteSize() > bytes_max:  # one call, and seldom true
-        while len(after.revisions) > 1 and sum(each.ByteSize() for each in after.revisions) > bytes_max:
+        while len(after.revisions) > 1 and sum(revision.ByteSize() for revision in after.revisions) > bytes_max:
             del after.revisions[0]
 
 

@@ -79,7 +79,7 @@ def waits_for_migration(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the rollout would disturb a migration at work, and says so in the rollout's message."""
     task = earlier_migration(draft, service)
     if task is None and (task := dependent_migration(draft, service)) is not None:
-        older = (each for each in draft.tasks_of(service.meta.id) if each.generation != service.generation)
+        older = (task for task in draft.tasks_of(service.meta.id) if task.generation != service.generation)
         if not any(map(serving, older)):
             return False  # the migration may be waiting for this very update
     if task is not None:

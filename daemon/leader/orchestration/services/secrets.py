@@ -39,7 +39,9 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
     to an app, but an operator's only once superseded. Returns those that only tasks or volumes still keep."""
     store = draft.store
     staying = set[str]()
-    changed = cache(lambda: {one for each in draft.changed(objects.Service).values() if each for one in files_of(each)})
+    changed = cache(
+        lambda: {one for service in draft.changed(objects.Service).values() if service for one in files_of(service)}
+    )
 
     def remove(identifier: str) -> None:
         file = store.get(objects.TaskFile, identifier)
@@ -48,16 +50,19 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         if file.generated and _supersedes(store, file):
             return  # the next deploy takes it
         services = store.table(objects.Service).grouped(files_of, identifier)
-        if file.generated and not file.outlives_app and any(each.app != file.app for each in services):
+        if file.generated and not file.outlives_app and any(service.app != file.app for service in services):
             draft.edit(file).outlives_app = True  # it may unlock that app's data now
             return
-        if any(draft.get(objects.Service, each.meta.id) is each for each in services) or identifier in changed():
+        if (
+            any(draft.get(objects.Service, service.meta.id) is service for service in services)
+            or identifier in changed()
+        ):
             return
         releases = store.table(Release).grouped(files_of_release, identifier)
-        if any(each.app == file.app and draft.get(Release, each.meta.id) is not None for each in releases):
+        if any(release.app == file.app and draft.get(Release, release.meta.id) is not None for release in releases):
             return
         tasks = store.table(objects.Task).grouped(mounted_files, identifier)
-        mounted = (mounted_files(now) for each in tasks if (now := draft.get(objects.Task, each.meta.id)))
+        mounted = (mounted_files(now) for task in tasks if (now := draft.get(objects.Task, task.meta.id)))
         if draft.full or any(mounted) or _unlocks_data(draft, file):
             staying.add(identifier)
         elif _may_have_moved(store, file):
@@ -76,18 +81,18 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 def files_of(service: objects.Service) -> set[str]:
     """Returns the ids of the file versions that the service uses or could roll back to."""
     present = (*all_files(service.spec), *proxy_files(service.transition.kept_http))
-    return _ids(present).union(*(_ids(each.spec.container.files) for each in service.revisions))
+    return _ids(present).union(*(_ids(revision.spec.container.files) for revision in service.revisions))
 
 
 def files_of_release(release: Release) -> set[str]:
-    return _ids(mount for each in release.services.values() for mount in all_files(each.spec))
+    return _ids(mount for service in release.services.values() for mount in all_files(service.spec))
 
 
 def _may_have_moved(store: Store, file: objects.TaskFile) -> bool:
     """Returns whether a generated secret may unlock data that were copied from the default tenant into another."""
     if not file.generated or file.meta.tenant != DEFAULT_TENANT or _replaced(store, file):
         return False
-    others = (each.meta.name for each in store.table(objects.Tenant) if each.isolated)
+    others = (tenant.meta.name for tenant in store.table(objects.Tenant) if tenant.isolated)
     return any(store.table(objects.Volume).ids_by("app", (tenant, file.app)) for tenant in others)
 
 
@@ -96,7 +101,7 @@ def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
     if not file.generated or _replaced(draft.store, file):
         return False
     volumes = draft.store.table(objects.Volume).ids_by("app", (file.meta.tenant, file.app))
-    latest = filter(None, (draft.get(objects.Volume, each) for each in volumes))
+    latest = filter(None, (draft.get(objects.Volume, volume_id) for volume_id in volumes))
     return any(map(is_listed, latest)) or bool(anonymous_volumes.of_app(draft, file.meta.tenant, file.app))
 
 
@@ -107,7 +112,9 @@ def mounted_files(task: objects.Task) -> set[str]:
 def _supersedes(store: Store, file: objects.TaskFile) -> bool:
     """Returns whether the file is the newest of several versions that its app has."""
     versions = [
-        each for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name) if each.app == file.app
+        version
+        for version in versions_of(store, file.meta.tenant, file.kind, file.meta.name)
+        if version.app == file.app
     ]
     return len(versions) > 1 and versions[-1].version == file.version
 

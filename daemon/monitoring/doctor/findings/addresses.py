@@ -30,7 +30,7 @@ class HostAddresses:
     def of(cls, store: Store) -> HostAddresses:
         nodes = store.table(objects.Node)
         known = {address for node in nodes for address in (*node.description.addresses, node.address)}
-        known.update(address for each in store.table(objects.Service) for address in each.spec.floating_addresses)
+        known.update(address for service in store.table(objects.Service) for address in service.spec.floating_addresses)
         reported = all(node.description.addresses for node in nodes if node.state == objects.NODE_STATE_READY)
         leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
         held = {lease.meta.name.removeprefix(FLOATING_PREFIX) for lease in leases if lease.holder_id}
@@ -100,12 +100,12 @@ def address_findings(store: Store) -> Iterator[Finding]:
 def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
     status = address.status
     subject = address.ip or address.dns_name
-    hosts = list(filter(None, (store.get(objects.Node, each) for each in status.host_ids)))
-    for what, serves in (("the API", any(each.voter for each in hosts)), ("routes", any(map(serves_ingress, hosts)))):
+    hosts = list(filter(None, (store.get(objects.Node, host_id) for host_id in status.host_ids)))
+    for what, serves in (("the API", any(host.voter for host in hosts)), ("routes", any(map(serves_ingress, hosts)))):
         if hosts and not serves:
             advice = "that needs a healthy voter without the label ingress=false, which matches the constraints"
             yield warning(CHECK, f"{subject} does not serve {what}", advice)
-    if len({is_private(each) for each in status.published if address.dns_name and ":" not in each}) > 1:
+    if len({is_private(published) for published in status.published if address.dns_name and ":" not in published}) > 1:
         yield warning(
             CHECK,
             f"{subject} has both private and public addresses",

@@ -32,17 +32,17 @@ App = tuple[str, str]  # tenant and name
 def coverage_findings(
     volumes: Sequence[Volume], services: Sequence[Service], targets: Sequence[BackupTarget]
 ) -> list[Finding]:
-    present = sorted((each for each in services if not each.removing), key=name_in_cluster)
+    present = sorted((service for service in services if not service.removing), key=name_in_cluster)
     by_app: dict[App, list[Service]] = defaultdict(list)
     for service in present:
         by_app[tenant_of(service), service.app].append(service)
     held = sorted(filter(_holds_data, volumes), key=name_in_cluster)
-    lasting = [each for each in present if not is_job(each.spec)]
+    lasting = [service for service in present if not is_job(service.spec)]
     found = [
         *_live_copies(held, lasting, by_app),
         *_without_schedule([*filter(is_named, held)], by_app, targets),
         *_anonymous(held),
-        *(finding for each in present for finding in _external_mounts(each)),
+        *(finding for service in present for finding in _external_mounts(service)),
     ]
     if (more := len(found) - FINDINGS_MAX) > 0:
         found[FINDINGS_MAX:] = [shown_note(CHECK, f"{more} more notes on data without a sound backup are left out", "")]
@@ -61,7 +61,7 @@ def _without_schedule(
     target = targets[0].meta.name if len(targets) == 1 else "TARGET"
     first = "" if targets else "create a target (`fairway backup target create --help`), and "
     in_files: dict[App, dict[str, None]] = defaultdict(dict)
-    for volume in (each for each in volumes if not each.backup.cron):
+    for volume in (volume for volume in volumes if not volume.backup.cron):
         app = (tenant_of(volume), volume.app)
         message = f"no scheduled backup has volume {name_in_cluster(volume)}"
         if DriverCapability.FILES not in capabilities(volume.storage):
@@ -81,8 +81,11 @@ def _without_schedule(
 
 def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
     """Yields one note for each mount point of a service that has anonymous volumes without a schedule."""
-    unscheduled = (each for each in reversed(volumes) if each.HasField("anonymous") and not each.backup.cron)
-    first = {(tenant_of(each), each.app, each.anonymous.service, each.anonymous.target): each for each in unscheduled}
+    unscheduled = (volume for volume in reversed(volumes) if volume.HasField("anonymous") and not volume.backup.cron)
+    first = {
+        (tenant_of(volume), volume.app, volume.anonymous.service, volume.anonymous.target): volume
+        for volume in unscheduled
+    }
     for (tenant, app, service, target), volume in sorted(first.items()):
         where = f"at {target}" if target else "that its image declares"
         message = f"no backup has the anonymous volume of {in_tenant(f'{app}/{service}', tenant)} {where}"
@@ -99,7 +102,7 @@ def _external_mounts(service: Service) -> Iterator[Finding]:
     if paths := data_mounts(service.spec):
         advice = "back it up on the host, or bring it into a named volume: `fairway volume import --help`"
         yield shown_note(CHECK, f"Fairway does not back up the host path {', '.join(paths)} of {name}", advice)
-    if remote := [each.target for each in mounts if each.kind == Mount.KIND_REMOTE and not each.read_only]:
+    if remote := [mount.target for mount in mounts if mount.kind == Mount.KIND_REMOTE and not mount.read_only]:
         message = f"Fairway does not back up the network volume of {name} at {', '.join(remote)}"
         yield shown_note(CHECK, message, "back it up on its server")
 
@@ -115,7 +118,7 @@ def _live_copies(
         spec = service.spec
         if has_dump(spec.backup) or not is_database(spec.container.image):
             continue
-        written = (each for each in spec.container.mounts if each.kind == Mount.KIND_VOLUME and not each.read_only)
+        written = (mount for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME and not mount.read_only)
         keys = (spec.external_volumes.get(e.source) or (tenant_of(service), service.app, e.source) for e in written)
         if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
             message = (

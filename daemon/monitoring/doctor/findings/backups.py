@@ -12,7 +12,9 @@ from proto.doctor_pb2 import Finding
 
 def backup_findings(targets: Sequence[BackupTarget], now_unix_ms: int) -> Iterator[Finding]:
     for target in targets:
-        yield from (warning("volumes", each.message, each.advice) for each in target_problems(target, now_unix_ms))
-    if targets and not any(each.HasField("policy") for each in targets):
+        yield from (
+            warning("volumes", problem.message, problem.advice) for problem in target_problems(target, now_unix_ms)
+        )
+    if targets and not any(target.HasField("policy") for target in targets):
         advice = f"`fairway cluster backup --to {targets[0].meta.name}`"
         yield shown_note("volumes", "the cluster's state and its loaded images go to no backup target", advice)

@@ -154,7 +154,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Sorts findings by level, the worst first, and then by location."""
-    return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
+    return sorted(findings, key=lambda finding: (-finding.level, finding.where, finding.check, finding.message))
 
 
 def ca_expiry(left_ms: int | None) -> Finding | None:
@@ -178,13 +178,15 @@ def volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
 
 
 def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
-    answers = (each.reply for each in facts.answers.values() if isinstance(each, Answer))
-    told = {each.volume_id for reply in answers for each in reply.findings if each.level == FINDING_LEVEL_ERROR}
+    answers = (answer.reply for answer in facts.answers.values() if isinstance(answer, Answer))
+    told = {
+        finding.volume_id for reply in answers for finding in reply.findings if finding.level == FINDING_LEVEL_ERROR
+    }
     for volume in facts.volumes:
-        for each in volume.problems:
-            if each.kind == "full" and volume.full and volume.meta.id in told:
+        for problem in volume.problems:
+            if problem.kind == "full" and volume.full and volume.meta.id in told:
                 continue  # its host has just reported this, with figures
-            finding = volume_finding(volume, each)
+            finding = volume_finding(volume, problem)
             finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
             yield finding
 
@@ -231,7 +233,9 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def _round_trips_ms(facts: ClusterFacts) -> dict[str, Mapping[str, int]]:
-    return {key: each.reply.voter_round_trips_ms for key, each in facts.answers.items() if isinstance(each, Answer)}
+    return {
+        key: answer.reply.voter_round_trips_ms for key, answer in facts.answers.items() if isinstance(answer, Answer)
+    }
 
 
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
@@ -281,7 +285,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
             finding = warning(
                 "hosts", "the host joined and was never heard of", "look at `journalctl -u fairwayd` there"
             )
-        elif held := [each.owner for each in node.cordons if each.holder]:
+        elif held := [cordon.owner for cordon in node.cordons if cordon.holder]:
             finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway host show` has the details")
         elif node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING):
             word = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
@@ -316,7 +320,7 @@ def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
 
 def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
     """Compares each host's clock with the median of all, since it takes a majority to say which is wrong."""
-    answers = {node_id: each for node_id, each in facts.answers.items() if isinstance(each, Answer)}
+    answers = {node_id: answer for node_id, answer in facts.answers.items() if isinstance(answer, Answer)}
     if len(answers) < 2:
         return
     middle = median(answer.clock_offset_ms for answer in answers.values())
@@ -345,7 +349,7 @@ def _misplaced(facts: ClusterFacts) -> list[Finding]:
     return [
         warning(
             "services",
-            f"{in_tenant(name, tenant)}: {format_list(sorted(each.meta.name for each in tasks))} may not run there any "
+            f"{in_tenant(name, tenant)}: {format_list(sorted(task.meta.name for task in tasks))} may not run there any "
             f"more: {why}",
             "they move when another host fits that has room, unless their data are there; "
             + advice_on(tasks[0], f"`fairway why {name}`"),

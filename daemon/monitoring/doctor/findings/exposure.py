@@ -35,9 +35,16 @@ def exposure_findings(store: Store) -> Iterator[Finding]:
 
 def grant_findings(store: Store, now_unix_ms: int) -> Iterator[Finding]:
     """Names the grants for apps that allow more than they seem to."""
-    accounts = (each for each in store.table(Account) if state_of(each, now_unix_ms) in (State.ACTIVE, State.INVITED))
-    held = [(actor_of(each), grant) for each in accounts if not each.HasField("old_secret") for grant in each.grants]
-    held += [(f"rule {each.meta.name}", each.grant) for each in store.table(OidcRule)]
+    accounts = (
+        account for account in store.table(Account) if state_of(account, now_unix_ms) in (State.ACTIVE, State.INVITED)
+    )
+    held = [
+        (actor_of(account), grant)
+        for account in accounts
+        if not account.HasField("old_secret")
+        for grant in account.grants
+    ]
+    held += [(f"rule {rule.meta.name}", rule.grant) for rule in store.table(OidcRule)]
     found: dict[tuple[str, str], set[str]] = {}
     for holder, grant in held:
         if grant.app and not grant.rule_id and Verb.DEPLOY in verbs_of(grant.role):
@@ -55,8 +62,8 @@ def _gaps(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
         yield "take any domain name that is free", f"{again} --domain"
     if not (grant.previews or grant.domains):
         yield "give secrets, configs, volumes and networks names that other apps expect", f"{again} --domain"
-    permanent = (each.meta for each in store.table(App) if not each.lifetime_ms)
-    if grant.previews and any(each.tenant == grant.tenant and covers_app(grant.app, each.name) for each in permanent):
+    permanent = (app.meta for app in store.table(App) if not app.lifetime_ms)
+    if grant.previews and any(app.tenant == grant.tenant and covers_app(grant.app, app.name) for app in permanent):
         yield "read apps that are not previews, and stop their tasks", "remove those apps, or grant a narrower --app"
 
 

@@ -139,9 +139,13 @@ def host_findings(facts: HostFacts) -> list[Finding]:
 def format_drift(differences: Sequence[str]) -> list[str]:
     """Lists each difference once with its count. Devices come first, since losing one also removes its routes."""
     counts = Counter(differences)
-    devices = {each for each in differences if isinstance(each, Difference) and each.kind == DEVICE}
-    ranked = sorted(counts, key=lambda each: (each not in devices, -counts[each]))
-    return [f"{each} ({counts[each]} times)" if counts[each] > 1 else each for each in ranked]
+    devices = {
+        difference for difference in differences if isinstance(difference, Difference) and difference.kind == DEVICE
+    }
+    ranked = sorted(counts, key=lambda difference: (difference not in devices, -counts[difference]))
+    return [
+        f"{difference} ({counts[difference]} times)" if counts[difference] > 1 else difference for difference in ranked
+    ]
 
 
 def _runtime(facts: HostFacts) -> Iterator[Finding]:

@@ -48,9 +48,9 @@ def _cannot_start(
 
 def _hangs(service: objects.Service, run: objects.JobRun, now_unix_ms: int) -> str:
     """Reports a run that has outlasted the next scheduled start, unless earlier runs took about as long."""
-    good = (each for each in service.runs if each.outcome == objects.JobRun.OUTCOME_SUCCEEDED)
+    good = (other for other in service.runs if other.outcome == objects.JobRun.OUTCOME_SUCCEEDED)
     guess_ms = OVERLAPPING_RUN_MS if service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW else 0
-    usual_ms = max((each.finished_unix_ms - each.started_unix_ms for each in good), default=guess_ms)
+    usual_ms = max((other.finished_unix_ms - other.started_unix_ms for other in good), default=guess_ms)
     is_slow = now_unix_ms - run.started_unix_ms >= max(LATE_MS_MIN, SLOWER_FACTOR_MAX * usual_ms)
     if not is_slow or not service.spec.HasField("schedule") or (cron := schedule_of(service)) is None:
         return ""

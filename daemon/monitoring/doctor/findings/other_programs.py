@@ -64,14 +64,14 @@ def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, in_
             _without_our_table(path),
         )
     if in_cluster:
-        for each in seen.networks_hidden:
+        for network in seen.networks_hidden:
             yield error(
                 "address pools",
-                f"this host does not reach {each}, a pool of the cluster",
+                f"this host does not reach {network}, a pool of the cluster",
                 "give that network other addresses",
             )
-        for each in seen.networks_partly_hidden:
-            yield note("address pools", f"a pool of the cluster hides a part of {each}")
+        for network in seen.networks_partly_hidden:
+            yield note("address pools", f"a pool of the cluster hides a part of {network}")
     elif meeting := [*seen.networks_hidden, *seen.networks_partly_hidden]:
         yield note(
             "address pools",

@@ -29,7 +29,7 @@ def _findings(ca: RouteCaReply, certificates: Sequence[Certificate], now_unix_ms
             "a new CA for routes is prepared, and does not sign yet",
             "when clients trust what `fairway route ca` prints, run `fairway route rotate-ca --finish`",
         )
-    if all(each.issuer != CLUSTER_ISSUER for each in certificates):
+    if all(certificate.issuer != CLUSTER_ISSUER for certificate in certificates):
         return
     advice = _advice()
     if ca.current.is_cluster_ca:

@@ -74,7 +74,7 @@ class ServiceHealth:
     def _crashes_within(self, age_ms: int) -> list[objects.Task]:
         """Returns crashed tasks, oldest first, except those of replaced versions or removed slots."""
         kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
-        recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + age_ms)
+        recent = (task for task in self.tasks if _crashed(task) and self.now_unix_ms < _end_unix_ms(task) + age_ms)
         return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
 
     def shortfall(self) -> ServiceProblem | None:
@@ -119,7 +119,7 @@ class ServiceHealth:
     def tolerated_failure(self) -> ServiceProblem | None:
         """Reports tasks that stay in service despite their health check."""
         failing = sorted(
-            (each for each in self.ready_tasks if each.status.health == objects.HEALTH_UNHEALTHY), key=age_key
+            (task for task in self.ready_tasks if task.status.health == objects.HEALTH_UNHEALTHY), key=age_key
         )
         if not failing:
             return None
@@ -135,10 +135,10 @@ class ServiceHealth:
         """Returns when the oldest series of failed or waiting tasks began, as far as the stored tasks tell."""
         firsts: dict[int, objects.Task] = {}
         slots = {task.slot for task in self.unready}
-        for task in sorted((each for each in self.tasks if each.slot in slots), key=age_key):
+        for task in sorted((task for task in self.tasks if task.slot in slots), key=age_key):
             if not task.attempt or task.slot not in firsts:
                 firsts[task.slot] = task
-        return min((each.status.finished_unix_ms or each.meta.created_unix_ms for each in firsts.values()), default=0)
+        return min((task.status.finished_unix_ms or task.meta.created_unix_ms for task in firsts.values()), default=0)
 
     def restart_loop(self) -> ServiceProblem | None:
         if is_job(self.service.spec) or not self.crashes:
@@ -203,7 +203,7 @@ class ServiceHealth:
 
     def failure_before_run(self) -> ServiceProblem | None:
         """Reports that the same version has failed in the last run before the one that is under way."""
-        last = next((each for each in reversed(self.service.runs) if each.outcome), objects.JobRun())
+        last = next((run for run in reversed(self.service.runs) if run.outcome), objects.JobRun())
         if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != self.service.generation:
             return None
         return self._failure_of(last, "it is running again, and its last finished run", "")
@@ -211,8 +211,8 @@ class ServiceHealth:
     def failed_during_run(self) -> bool:
         """Returns whether a run has failed since the newest one began, as happens with overlapping runs."""
         began_unix_ms = self.service.runs[-1].started_unix_ms
-        failed = (each for each in self.service.runs if each.outcome == objects.JobRun.OUTCOME_FAILED)
-        return any(each.finished_unix_ms > began_unix_ms for each in failed)
+        failed = (run for run in self.service.runs if run.outcome == objects.JobRun.OUTCOME_FAILED)
+        return any(run.finished_unix_ms > began_unix_ms for run in failed)
 
     def _failure_of(self, run: objects.JobRun, which: str, more_advice: str) -> ServiceProblem:
         failed = (task for task in self.tasks if task.run == run.number and not succeeded(task))
@@ -258,8 +258,8 @@ class ServiceHealth:
         if rollout.generation != service.generation or service.removing:
             return None
         new = [task for task in self.tasks if task.generation == service.generation]
-        unready = (each for each in new if not each.status.ready)
-        task = max(unready, key=lambda each: (ended(each), age_key(each)), default=None)
+        unready = (task for task in new if not task.status.ready)
+        task = max(unready, key=lambda task: (ended(task), age_key(task)), default=None)
         advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
         if rollout.state == objects.Rollout.STATE_FAILED:
             return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task, rollout.started_unix_ms)
@@ -268,7 +268,7 @@ class ServiceHealth:
         if rollout.settled_unix_ms and not rollout.message:
             return self._stuck_canary(advice)
         moved_unix_ms = max(
-            rollout.started_unix_ms, 0, *(each.meta.created_unix_ms for each in new if not each.attempt)
+            rollout.started_unix_ms, 0, *(task.meta.created_unix_ms for task in new if not task.attempt)
         )
         limit_ms = ROLLOUT_STALLED_MS_MAX + start_period_ms(service.spec) + service.spec.update.delay_ms
         if self.now_unix_ms - moved_unix_ms < limit_ms:

@@ -17,4 +17,6 @@ def token_expiry(account: Account, now_unix_ms: int) -> Finding | None:
 
 def token_findings(accounts: Iterable[Account], now_unix_ms: int) -> Iterator[Finding]:
     """Leaves out the tokens that have expired already."""
-    return filter(None, (token_expiry(each, now_unix_ms) for each in accounts if each.expires_unix_ms > now_unix_ms))
+    return filter(
+        None, (token_expiry(account, now_unix_ms) for account in accounts if account.expires_unix_ms > now_unix_ms)
+    )

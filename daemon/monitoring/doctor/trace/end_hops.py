@@ -174,8 +174,8 @@ def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, t
     if there.task.error or not there.task.namespace_there:
         walk.skip("process", where, "the task's namespace could not be looked at")
         return
-    at_port = [each for each in there.task.listeners if each.rpartition(":")[2] == str(target.port)]
-    addresses = {each.rpartition(":")[0] for each in at_port}
+    at_port = [listener for listener in there.task.listeners if listener.rpartition(":")[2] == str(target.port)]
+    addresses = {listener.rpartition(":")[0] for listener in at_port}
     if addresses & {*_ANY_ADDRESS, task.address}:
         walk.ok("process", where, f"{task.meta.name} listens on {', '.join(at_port)}")
     elif at_port:
@@ -186,7 +186,7 @@ def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, t
             "let the program listen on 0.0.0.0 (all addresses) instead of its loopback",
         )
     else:
-        others = format_list(sorted({each.rpartition(":")[2] for each in there.task.listeners}, key=int))
+        others = format_list(sorted({listener.rpartition(":")[2] for listener in there.task.listeners}, key=int))
         walk.fail(
             "process",
             where,

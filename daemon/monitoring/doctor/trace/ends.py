@@ -122,8 +122,8 @@ def find_target(store: Store, text: str, source: Source, port: int, protocol: st
     tasks = _tasks(store, text, source)
     if tasks:
         return _task(store, tasks[0], text, port, protocol)
-    names = [f"{each.app}/{each.meta.name}" for each in store.table(objects.Service)]
-    plain = [each.meta.name for each in store.table(objects.Service)]
+    names = [f"{service.app}/{service.meta.name}" for service in store.table(objects.Service)]
+    plain = [service.meta.name for service in store.table(objects.Service)]
     similar = difflib.get_close_matches(text, [*names, *plain], n=3, cutoff=0.6)
     return Target(NAME, text, name=text, port=port, protocol=protocol, similar=tuple(dict.fromkeys(similar)))
 
@@ -164,8 +164,8 @@ def _by_address(store: Store, address: str, port: int, protocol: str, here: obje
         if address == node.network.tunnel_address or (address == node.address and _is_near(store, here, node)):
             return Target(HOST, node.meta.name, "", (address,), port, protocol, node=node)
     items = region_items(unfiltered(store)).values()
-    for imported in (each.imported for each in items if each.imported.vip == address):
-        peer = next(each.region for each in items if each.region.name == imported.region)
+    for imported in (item.imported for item in items if item.imported.vip == address):
+        peer = next(item.region for item in items if item.region.name == imported.region)
         export = imported.export
         label = f"{export.app}/{export.service} of region {peer.name}"
         return Target(EXPORT, label, "", (address,), port, protocol, exported=Exported(peer, export))
@@ -185,11 +185,12 @@ def _service(store: Store, service: objects.Service, name: str, port: int, proto
     ready = [task for task in tasks if (endpoint := endpoint_of(store, task)) is not None and endpoint.ready]
     ready.sort(key=lambda task: task.slot)
     ids = {task.meta.id for task in ready}
-    declared = [each for each in service.spec.ports if each.protocol == protocol]
+    declared = [declared_port for declared_port in service.spec.ports if declared_port.protocol == protocol]
     networks = [
         network.meta.id
-        for each in service.spec.networks
-        if (network := network_of(unfiltered(store), service.meta.tenant, service.app, service.spec, each)) is not None
+        for network_name in service.spec.networks
+        if (network := network_of(unfiltered(store), service.meta.tenant, service.app, service.spec, network_name))
+        is not None
     ]
     return Target(
         SERVICE,
@@ -210,7 +211,7 @@ def _is_standby(task: objects.Task) -> bool:
 
 
 def _task(store: Store, task: objects.Task, text: str, port: int, protocol: str) -> Target:
-    declared = [each for each in spec_of(task).ports if each.protocol == protocol]
+    declared = [declared_port for declared_port in spec_of(task).ports if declared_port.protocol == protocol]
     by_name = text in (task.meta.name, f"{task.app}/{task.meta.name}")
     return Target(
         TASK,
@@ -230,16 +231,18 @@ def _services(store: Store, text: str, source: Source) -> list[objects.Service]:
     app, slash, name = text.rpartition("/")
     table = list(store.table(objects.Service))
     if slash:
-        return [each for each in table if (each.app, each.meta.name) == (app, name)]
+        return [service for service in table if (service.app, service.meta.name) == (app, name)]
     if source.task is not None:
-        own = [each for each in table if (each.app, each.meta.name) == (source.task.app, text)]
+        own = [service for service in table if (service.app, service.meta.name) == (source.task.app, text)]
         if own:
             return own
-    by_app = [each for each in table if f"{each.meta.name}.{each.app}" == text]
+    by_app = [service for service in table if f"{service.meta.name}.{service.app}" == text]
     if source.task is not None and len(by_app) > 1:
-        by_app = [each for each in by_app if each.meta.tenant == source.task.meta.tenant]
-    dotted = by_app or [each for each in table if f"{each.meta.name}.{each.app}.{each.meta.tenant}" == text]
-    return dotted or [each for each in table if each.meta.name == text or each.meta.id == text]
+        by_app = [service for service in by_app if service.meta.tenant == source.task.meta.tenant]
+    dotted = by_app or [
+        service for service in table if f"{service.meta.name}.{service.app}.{service.meta.tenant}" == text
+    ]
+    return dotted or [service for service in table if service.meta.name == text or service.meta.id == text]
 
 
 def _tasks(store: Store, text: str, source: Source) -> list[objects.Task]:

@@ -17,7 +17,7 @@ def to_export(
     `far` is what the source's host has seen of the gateways.
     """
     region = exported.peer.name
-    ports = [each.number for each in exported.export.ports]
+    ports = [port.number for port in exported.export.ports]
     if target.protocol != "tcp" or target.port not in (0, *ports):
         listed = ", ".join(map(str, ports))
         walk.fail(
@@ -33,12 +33,14 @@ def to_export(
             walk.fail("proxy", where, f"{host_port_text(result.address, result.port)}: {result.error}", advice)
     if isinstance(far, str):
         walk.fail("gateway", where, f"the host {far}", "look at `fairway doctor`")
-    elif reached := [each for each in far.connects if each.connected]:
+    elif reached := [attempt for attempt in far.connects if attempt.connected]:
         for result in reached:
             walk.ok("gateway", region, f"{result.address} accepts in {milliseconds(result.seconds)}")
         walk.note("tasks", region, "they were not traced", f"`fairway ps {exported.export.app} --regions {region}`")
     else:
-        tried = "; ".join(f"{host_port_text(each.address, each.port)}: {each.error}" for each in far.connects)
+        tried = "; ".join(
+            f"{host_port_text(attempt.address, attempt.port)}: {attempt.error}" for attempt in far.connects
+        )
         walk.fail(
             "gateway", region, tried or "the region has no healthy host that serves routes", gateway_advice(region)
         )

@@ -92,7 +92,7 @@ def to_outside(source: objects.Task | None, networks: Mapping[str, objects.Netwo
     """Decides by networks alone whether a task (None for a host) reaches addresses outside the cluster."""
     if source is None:
         return Verdict(True, "hosts reach what their own network reaches")
-    known = [networks[each] for each in source.networks if each in networks]
+    known = [networks[network_id] for network_id in source.networks if network_id in networks]
     if known and all(network.internal for network in known):
         return Verdict(
             False,
@@ -104,7 +104,7 @@ def to_outside(source: objects.Task | None, networks: Mapping[str, objects.Netwo
 
 
 def _same_app(source: objects.Task, target: Collection[str], networks: Mapping[str, objects.Network]) -> bool:
-    return any(networks[each].app == source.app for each in target if each in networks)
+    return any(networks[network_id].app == source.app for network_id in target if network_id in networks)
 
 
 def _named(network_id: str, networks: Mapping[str, objects.Network]) -> str:
@@ -113,5 +113,5 @@ def _named(network_id: str, networks: Mapping[str, objects.Network]) -> str:
 
 
 def _list(ids: Collection[str], networks: Mapping[str, objects.Network]) -> str:
-    names = sorted(_named(each, networks) for each in ids)
+    names = sorted(_named(network_id, networks) for network_id in ids)
     return "no network" if not names else f"network{'s' if len(names) > 1 else ''} {', '.join(names)}"

@@ -16,7 +16,7 @@ _OLD_BROKEN = ("missing chain", "missing set", "other rules in chain")
 
 def kernel(walk: HopRecorder, where: str, seen: PathObservation) -> None:
     """Checks a host's packet rules, connection table and recent repairs, which no single hop covers."""
-    broken = seen.broken_rules or [each for each in seen.differences if each.startswith(_OLD_BROKEN)]
+    broken = seen.broken_rules or [difference for difference in seen.differences if difference.startswith(_OLD_BROKEN)]
     if broken:
         walk.fail(
             "rules", where, f"the kernel's packet rules are not as they should be: {format_list(broken)}", REPAIRED
@@ -68,7 +68,7 @@ def route(
         _no_forwarding(walk, where)
     address = target.over(task.address)
     gateway = target.over(node.network.tunnel_address)
-    found = next((each for each in here.routes if each.address == address), None)
+    found = next((route for route in here.routes if route.address == address), None)
     if found is None:
         walk.skip("route", where, f"the route to {address} was not looked up")
         return
@@ -194,7 +194,7 @@ def overlay(
             return
         filters = [*here.other_filters]
         if not isinstance(there, str):
-            filters += [f"{each} on {node.meta.name}" for each in there.other_filters]
+            filters += [f"{packet_filter} on {node.meta.name}" for packet_filter in there.other_filters]
         walk.fail(
             "overlay",
             where,
@@ -231,9 +231,9 @@ def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, ba
     found = _peer_of(there, back.meta.id)
     problem = _entries(found, back) if found is not None else f"it does not know {back.meta.name}"
     problem = problem or next(
-        (f"the way back to {each.address}: {each.error}" for each in there.routes if each.error), ""
+        (f"the way back to {route.address}: {route.error}" for route in there.routes if route.error), ""
     )
-    strays = [each for each in there.routes if not each.error and each.device != there.tunnel.device]
+    strays = [route for route in there.routes if not route.error and route.device != there.tunnel.device]
     if problem:
         walk.fail("peer", where, problem, REPAIRED)
     elif strays:
@@ -249,7 +249,7 @@ def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, ba
 
 
 def _peer_of(seen: PathObservation, node_id: str) -> PeerObservation | None:
-    return next((each for each in seen.peers if each.node_id == node_id), None)
+    return next((peer for peer in seen.peers if peer.node_id == node_id), None)
 
 
 def _via(gateway: str) -> str:

@@ -159,5 +159,5 @@ def _filters_there(evidence: Evidence) -> list[str]:
     for key, there in evidence.there.items():
         node = evidence.nodes.get(ends.get(key, key))
         if not isinstance(there, str) and node is not None and node.meta.id != evidence.source.node.meta.id:
-            found |= dict.fromkeys(f"{each} on {node.meta.name}" for each in there.other_filters)
+            found |= dict.fromkeys(f"{packet_filter} on {node.meta.name}" for packet_filter in there.other_filters)
     return list(found)

@@ -133,7 +133,7 @@ class PathTracer:
                 question = doctor.ObservePathRequest(
                     task_id=task.meta.id,
                     addresses=[target.over(source.address)] if node.meta.id != source.node.meta.id else [],
-                    node_ids=[each for each in back if each != node.meta.id],
+                    node_ids=[node_id for node_id in back if node_id != node.meta.id],
                     listen_port=target.port,
                     protocol=target.protocol,
                 )

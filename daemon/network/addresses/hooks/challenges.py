@@ -60,7 +60,7 @@ def _texts_at(servers: Sequence[Server], name: str) -> list[str] | None:
     """Returns None if none of a name server's addresses answers."""
     for server in servers:
         if (answer := _ask(server, name, "TXT")) is not None:
-            return [each.to_text().strip('"') for each in _records(answer, name, "TXT")]
+            return [record.to_text().strip('"') for record in _records(answer, name, "TXT")]
     return None
 
 
@@ -76,7 +76,7 @@ def _ask(server: Server, name: str, kind: str) -> dns.message.Message | None:
 def _records(answer: dns.message.Message | None, name: str, kind: str) -> list[dns.rdata.Rdata]:
     wanted = dns.name.from_text(name), dns.rdatatype.from_text(kind)
     sets: list[dns.rrset.RRset] = answer.answer if answer is not None else []
-    return [record for each in sets if (each.name, each.rdtype) == wanted for record in each]
+    return [record for rrset in sets if (rrset.name, rrset.rdtype) == wanted for record in rrset]
 
 
 class _Lookup:
@@ -85,10 +85,10 @@ class _Lookup:
         if primary is not None:
             with contextlib.suppress(OSError):  # the provider says what is wrong with it
                 found = socket.getaddrinfo(*primary, type=socket.SOCK_DGRAM)
-                self._primaries = [(str(each[4][0]), primary[1]) for each in found]
+                self._primaries = [(str(address_info[4][0]), primary[1]) for address_info in found]
         self._servers = list(self._primaries)
         with contextlib.suppress(dns.exception.DNSException, OSError):
-            self._servers += [(str(each), 53) for each in dns.resolver.Resolver().nameservers]
+            self._servers += [(str(nameserver), 53) for nameserver in dns.resolver.Resolver().nameservers]
 
     def canonical(self, name: str) -> str:
         """Ignores the CNAME of a wildcard, which no longer covers a name once that has a record."""
@@ -105,10 +105,14 @@ class _Lookup:
         ports = dict(self._primaries)
         zones = (self._find(".".join(labels[first:]), "NS") for first in range(len(labels) - 1))
         return {
-            server: [(each, ports.get(each, 53)) for kind in ("A", "AAAA") for each in self._find(server, kind)]
+            server: [
+                (server_address, ports.get(server_address, 53))
+                for kind in ("A", "AAAA")
+                for server_address in self._find(server, kind)
+            ]
             for server in next(filter(None, zones), [])
         }
 
     def _find(self, name: str, kind: str) -> list[str]:
-        answer = next((found for each in self._servers if (found := _ask(each, name, kind)) is not None), None)
-        return [each.to_text().removesuffix(".") for each in _records(answer, name, kind)]
+        answer = next((found for server in self._servers if (found := _ask(server, name, kind)) is not None), None)
+        return [record.to_text().removesuffix(".") for record in _records(answer, name, kind)]

@@ -22,24 +22,24 @@ class Hook:
         """Replaces the records. Deletions get a later batch, since a batch deletes first and propagates per record."""
         path, present = self._records(name)
         batch: dict[str, list[dict[str, Any]]] = {"deletes": [], "patches": [], "posts": []}
-        proxied = any(each.get("proxied") for each in present if each["type"] in records)
+        proxied = any(entry.get("proxied") for entry in present if entry["type"] in records)
         ttl_s = AUTOMATIC_TTL if proxied else max(ttl_s, TTL_S_MIN)
         for kind, values in records.items():
-            old = {_value(each): each for each in present if each["type"] == kind}
-            spare = [each for value, each in old.items() if value not in values]
+            old = {_value(entry): entry for entry in present if entry["type"] == kind}
+            spare = [entry for value, entry in old.items() if value not in values]
             for value in values:
                 fields = {"name": name, "type": kind, "content": f'"{value}"' if kind == "TXT" else value, "ttl": ttl_s}
                 if value not in old and not spare:
                     batch["posts"].append(fields if kind == "TXT" else {**fields, "proxied": proxied})
                 elif value not in old or (old[value]["ttl"] != ttl_s and not proxied):
                     batch["patches"].append({**fields, "id": (old.get(value) or spare.pop())["id"]})
-            batch["deletes"] += [{"id": each["id"]} for each in spare]
+            batch["deletes"] += [{"id": entry["id"]} for entry in spare]
         for keys in (("patches", "posts"), ("deletes",)):
             if part := {key: batch[key] for key in keys if batch[key]}:
                 self._api.post(f"{path}/batch", part)
 
     def texts(self, name: str) -> list[str]:
-        return [_value(each) for each in self._records(name)[1] if each["type"] == "TXT"]
+        return [_value(entry) for entry in self._records(name)[1] if entry["type"] == "TXT"]
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
         path, present = self._records(name)
@@ -50,19 +50,19 @@ class Hook:
     def remove_text(self, name: str, value: str) -> None:
         path, present = self._records(name)
         if found := _with_text(present, value):
-            self._api.post(f"{path}/batch", {"deletes": [{"id": each["id"]} for each in found]})
+            self._api.post(f"{path}/batch", {"deletes": [{"id": entry["id"]} for entry in found]})
 
     def _records(self, name: str) -> tuple[str, list[Any]]:
         for zone in possible_zones(name):
             for found in self._api.get("/zones", name=zone)["result"]:
                 path = f"/zones/{found['id']}/dns_records"
                 listed = self._api.call("GET", path, params={"name.exact": name, "per_page": RECORDS_MAX})["result"]
-                return path, [each for each in listed if each["name"] == name]
+                return path, [entry for entry in listed if entry["name"] == name]
         raise Failure(f"the token sees no zone for {name}; it needs the permissions Zone Read and DNS Write")
 
 
 def _with_text(records: list[Any], value: str) -> list[Any]:
-    return [each for each in records if each["type"] == "TXT" and _value(each) == value]
+    return [record for record in records if record["type"] == "TXT" and _value(record) == value]
 
 
 def _value(record: Any) -> str:
@@ -72,4 +72,4 @@ def _value(record: Any) -> str:
 
 def _error_of(body: Any) -> tuple[object, str]:
     first = body["errors"][0]
-    return first["code"], ": ".join(each["message"] for each in (first, *first.get("error_chain", ())))
+    return first["code"], ": ".join(error["message"] for error in (first, *first.get("error_chain", ())))

@@ -27,7 +27,12 @@ class Hook:
         """Assigns the Floating IP that contains `address` to the host. An IPv6 Floating IP is a whole /64."""
         wanted = ipaddress.ip_address(address)
         floating = next(
-            (each for each in self._all("floating_ips") if wanted in ipaddress.ip_network(each["ip"])), None
+            (
+                floating_ip
+                for floating_ip in self._all("floating_ips")
+                if wanted in ipaddress.ip_network(floating_ip["ip"])
+            ),
+            None,
         )
         if floating is None:
             raise Failure(f"the token's project has no Floating IP {address}")
@@ -47,10 +52,10 @@ class Hook:
         """Replaces the records, one RRSet per type. Deletions come last."""
         (rrsets, label) = self._locate(name)
         ttl_s = max(ttl_s, TTL_S_MIN)
-        for kind, values in sorted(records.items(), key=lambda each: not each[1]):
+        for kind, values in sorted(records.items(), key=lambda item: not item[1]):
             path = f"{rrsets}/{label}/{kind}"
             old = self._rrset(path)
-            new = [{"value": f'"{each}"' if kind == "TXT" else each} for each in values]
+            new = [{"value": f'"{value}"' if kind == "TXT" else value} for value in values]
             if old is None:
                 if values:
                     self._act("POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new})
@@ -83,7 +88,7 @@ class Hook:
     def _server(self, host: str, host_address: str) -> int:
         for server in self._api.get("/servers", name=host)["servers"]:
             return int(server["id"])
-        found = [each["id"] for each in self._all("servers") if host_address in _addresses(each)]
+        found = [server["id"] for server in self._all("servers") if host_address in _addresses(server)]
         if len(found) != 1:
             raise Failure(f"no server is named {host}, and {len(found)} have the address {host_address}")
         return int(found[0])
@@ -124,11 +129,11 @@ class Hook:
 
 
 def _addresses(server: Any) -> list[str]:
-    return [each["ip"] for each in (server["public_net"]["ipv4"], *server["private_net"]) if each]
+    return [item["ip"] for item in (server["public_net"]["ipv4"], *server["private_net"]) if item]
 
 
 def _values(rrset: Any) -> list[str]:
-    return [each["value"].strip('"') for each in rrset["records"]]
+    return [item["value"].strip('"') for item in rrset["records"]]
 
 
 def _error_of(body: Any) -> tuple[object, str]:

@@ -44,6 +44,9 @@ def run_verb(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str
         return provider.texts(name)
     if not values:
         raise Failure(f"{name} would have no records")
-    by_family = {"A": [each for each in values if ":" not in each], "AAAA": [each for each in values if ":" in each]}
+    by_family = {
+        "A": [value for value in values if ":" not in value],
+        "AAAA": [value for value in values if ":" in value],
+    }
     provider.replace(name, {"set": by_family, "set-txt": {"TXT": values}}[verb], int(variables["FAIRWAY_TTL"]))
     return []

@@ -85,7 +85,7 @@ class Hook:
         answer = self._query(name, kind)
         for found in answer.answer:
             if found.name == dns.name.from_text(name) and found.rdtype == dns.rdatatype.from_text(kind):
-                return [each.to_text().strip('"') for each in found], found.ttl
+                return [rrset.to_text().strip('"') for rrset in found], found.ttl
         return [], None
 
     def _zone_of(self, name: str) -> dns.name.Name:

@@ -74,7 +74,11 @@ async def run_program(
     if limit.cancelled_caught:
         raise HookFailed(f"`{verb}` took more than {seconds_max:g} s")
     if process.returncode:
-        reason = "".join(each for each in text if each.isprintable())[:REASON_CHARACTERS_MAX] if explains else ""
+        reason = (
+            "".join(character for character in text if character.isprintable())[:REASON_CHARACTERS_MAX]
+            if explains
+            else ""
+        )
         raise HookFailed(reason or f"`{verb}` returned exit status {process.returncode}")
     return text
 

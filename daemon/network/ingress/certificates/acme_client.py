@@ -113,7 +113,11 @@ def order(
         if replaces_pem and hasattr(server.directory, "renewalInfo"):
             network.replaces = _certificate_id(replaces_pem)
         placed = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
-        for pending in (each.body for each in placed.authorizations if each.body.status != messages.STATUS_VALID):
+        for pending in (
+            authorization.body
+            for authorization in placed.authorizations
+            if authorization.body.status != messages.STATUS_VALID
+        ):
             challenge = _offered(pending, CHALLENGES.format_value(kind))
             proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
             if kind == CHALLENGE_KIND_DNS:
@@ -139,9 +143,9 @@ def _deadline() -> datetime.datetime:
 
 
 def _offered(authorization: Any, word: str) -> Any:
-    for each in authorization.challenges:
-        if each.chall.to_partial_json()["type"] == word:
-            return each
+    for challenge in authorization.challenges:
+        if challenge.chall.to_partial_json()["type"] == word:
+            return challenge
     raise Refused(f"the ACME server does not offer {word}", Kind.NOT_POSSIBLE)
 
 
@@ -185,7 +189,9 @@ def _certificate_id(chain_pem: str) -> str:
     """Returns the id of RFC 9773, section 4.1, or "" if the certificate does not name its issuer's key."""
     leaf = x509.load_pem_x509_certificate(chain_pem.encode())
     keys = (
-        each.value.key_identifier for each in leaf.extensions if isinstance(each.value, x509.AuthorityKeyIdentifier)
+        extension.value.key_identifier
+        for extension in leaf.extensions
+        if isinstance(extension.value, x509.AuthorityKeyIdentifier)
     )
     key_id = next(keys, None)
     serial = leaf.serial_number
@@ -213,7 +219,12 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
                     network.session.mount("https://", _PrivateCa(authority.name))
                 yield client.ClientV2(client.ClientV2.get_directory(issuer.directory, network), network), network
         except errors.ValidationError as error:
-            said = [each.error.detail for one in error.failed_authzrs for each in one.body.challenges if each.error]
+            said = [
+                challenge.error.detail
+                for one in error.failed_authzrs
+                for challenge in one.body.challenges
+                if challenge.error
+            ]
             raise Refused(f"the challenge failed: {'; '.join(map(str, said))}", Kind.NOT_POSSIBLE) from error
         except errors.TimeoutError as error:
             problem = f"{issuer.directory} did not complete the order within {STEP_S_MAX // 60} minutes"

@@ -142,26 +142,26 @@ class CertificateController:
         store = self._context.store
         now = clock.unix_ms()
         due = []
-        issuers = {each.meta.name: each for each in store.table(Issuer)}
+        issuers = {issuer.meta.name: issuer for issuer in store.table(Issuer)}
         key_epoch = cluster_of(store).route_key_epoch
         ca_id = route_ca_id(store)
         self._advice_unix_ms = {key: when for key, when in self._advice_unix_ms.items() if when > now}
-        for each in store.table(Certificate):
-            if not each.issuer or (each.issuer == CLUSTER_ISSUER) != own:
+        for certificate in store.table(Certificate):
+            if not certificate.issuer or (certificate.issuer == CLUSTER_ISSUER) != own:
                 continue
-            key = each.meta.id
-            issuer = issuers.get(each.issuer)
+            key = certificate.meta.id
+            issuer = issuers.get(certificate.issuer)
             if (order := work.orders.get(key)) is not None:
-                if not order.is_for(each, issuer):
+                if not order.is_for(certificate, issuer):
                     order.scope.cancel()
-            elif plan.is_due(each, issuer, now, key_epoch, ca_id):
-                due.append(each)
-            elif not own and len(work.questions) < QUERIES_AT_ONCE_MAX and self._needs_renewal_info(each, work):
-                work.questions[key] = job = _Job(each, issuer)
+            elif plan.is_due(certificate, issuer, now, key_epoch, ca_id):
+                due.append(certificate)
+            elif not own and len(work.questions) < QUERIES_AT_ONCE_MAX and self._needs_renewal_info(certificate, work):
+                work.questions[key] = job = _Job(certificate, issuer)
                 nursery.start_soon(work.run, work.questions, job, self._ask)
-        running = [each.certificate for each in work.orders.values()]
-        for each in self._shares.take(due, isolated_tenants(store), now, running):
-            work.orders[each.meta.id] = job = _Job(each, issuers.get(each.issuer))
+        running = [order.certificate for order in work.orders.values()]
+        for certificate in self._shares.take(due, isolated_tenants(store), now, running):
+            work.orders[certificate.meta.id] = job = _Job(certificate, issuers.get(certificate.issuer))
             nursery.start_soon(work.run, work.orders, job, self._order)
 
     def _needs_renewal_info(self, certificate: Certificate, work: _RunningJobs) -> bool:

@@ -42,27 +42,29 @@ class OrderScheduler:
         self._ordered_unix_ms = {
             key: recent
             for key, times in self._ordered_unix_ms.items()
-            if (recent := [each for each in times if 0 <= now_unix_ms - each < HOUR_MS])
+            if (recent := [unix_ms for unix_ms in times if 0 <= now_unix_ms - unix_ms < HOUR_MS])
         }
         lanes = Counter(map(_lane, running))
-        tenants = Counter(each.meta.tenant for each in running)
+        tenants = Counter(certificate.meta.tenant for certificate in running)
         queues: dict[str, list[Certificate]] = {}
-        for each in sorted(due, key=lambda each: (not each.chain_pem, each.failures, each.renew_unix_ms)):
-            queues.setdefault(each.meta.tenant, []).append(each)
+        for certificate in sorted(
+            due, key=lambda certificate: (not certificate.chain_pem, certificate.failures, certificate.renew_unix_ms)
+        ):
+            queues.setdefault(certificate.meta.tenant, []).append(certificate)
         taken: list[Certificate] = []
         in_turn = (queues[tenant] for tenant in sorted(queues, key=tenants.__getitem__))
-        for each in filter(None, chain.from_iterable(zip_longest(*in_turn))):
+        for certificate in filter(None, chain.from_iterable(zip_longest(*in_turn))):
             if (count := len(running) + len(taken)) >= AT_ONCE_MAX:
                 break
-            if lanes[_lane(each)] >= (IN_LANE_MAX if count < SHARED_MAX else 1):
+            if lanes[_lane(certificate)] >= (IN_LANE_MAX if count < SHARED_MAX else 1):
                 continue
-            if each.meta.tenant in isolated and each.issuer != CLUSTER_ISSUER:
-                times = self._ordered_unix_ms.setdefault((each.meta.tenant, each.issuer), [])
+            if certificate.meta.tenant in isolated and certificate.issuer != CLUSTER_ISSUER:
+                times = self._ordered_unix_ms.setdefault((certificate.meta.tenant, certificate.issuer), [])
                 if len(times) >= ORDERS_AN_HOUR_MAX:
                     continue
                 times.append(now_unix_ms)
-            lanes[_lane(each)] += 1
-            taken.append(each)
+            lanes[_lane(certificate)] += 1
+            taken.append(certificate)
         return taken
 
 

@@ -20,7 +20,7 @@ ContentOf = Callable[[str], bytes | None]  # by the id of a file
 
 
 def file_ids(tls: RouteTls) -> list[str]:
-    return [each.file_id for each in (tls.certificate, tls.key) if each.name]
+    return [file.file_id for file in (tls.certificate, tls.key) if file.name]
 
 
 def described(tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_unix_ms: int) -> OwnCertificate:
@@ -31,7 +31,7 @@ def described(tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_u
         own.not_after_unix_ms = known.not_after_unix_ms
     else:
         try:
-            bundle = bundle_in(*(content_of(each) or b"" for each in own.file_ids))
+            bundle = bundle_in(*(content_of(file_id) or b"" for file_id in own.file_ids))
         except (ValueError, Refused):
             return own
         own.not_before_unix_ms = bundle.not_before_unix_ms
@@ -48,11 +48,11 @@ def is_valid(own: OwnCertificate, now_unix_ms: int) -> bool:
 def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: ContentOf, now_unix_ms: int) -> list[str]:
     """Returns warnings for a deploy or new secret version whose files have passed `check_contents`. Raises Refused."""
     found = []
-    for tls in {tuple(file_ids(each)): each for each in used}.values():
+    for tls in {tuple(file_ids(route_tls)): route_tls for route_tls in used}.values():
         own = described(tls, OwnCertificate(), content_of, now_unix_ms)
         if not own.not_after_unix_ms:
             continue
-        if not is_in_order(*(content_of(each) or b"" for each in own.file_ids)):
+        if not is_in_order(*(content_of(file_id) or b"" for file_id in own.file_ids)):
             require_level(
                 store, MONITORING_LEVEL, f"secret {own.secret}: files that do not begin with the site's certificate"
             )

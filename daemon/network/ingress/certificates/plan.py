@@ -56,7 +56,7 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
     issuers = {tls.issuer for tls, _ in wanted.values()}
     if LETS_ENCRYPT in issuers and draft.store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
         draft.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
-    known = {each.meta.name: each for each in draft.store.table(Certificate)}
+    known = {certificate.meta.name: certificate for certificate in draft.store.table(Certificate)}
     for host in sorted(wanted.keys() | known.keys()):
         if draft.change_count >= CHANGES_MAX:
             break
@@ -211,6 +211,6 @@ def _lift_limit(certificate: Certificate) -> None:
 
 def _shortened(problem: str) -> str:
     """Returns the message as one line, cut in the middle because servers put the helpful link at the end."""
-    text = " ".join("".join(each if each.isprintable() else " " for each in problem).split())
+    text = " ".join("".join(character if character.isprintable() else " " for character in problem).split())
     half = PROBLEM_CHARACTERS_MAX // 2
     return text if len(text) <= PROBLEM_CHARACTERS_MAX else f"{text[: half - 5]} ... {text[-half:]}"

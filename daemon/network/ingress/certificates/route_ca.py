@@ -25,7 +25,7 @@ from spec.http.routes import CLUSTER_ISSUER
 from spec.tenants import parse_domain
 
 DOMAINS_MAX = 32  # so that the certificate stays below CERTIFICATE_BYTES_MAX
-_ALL_ADDRESSES = [x509.IPAddress(ipaddress.ip_network(each)) for each in ("0.0.0.0/0", "::/0")]
+_ALL_ADDRESSES = [x509.IPAddress(ipaddress.ip_network(cidr)) for cidr in ("0.0.0.0/0", "::/0")]
 
 
 def open_route_ca(store: Store, identity: Identity, host: str) -> CertificateAuthority:

@@ -64,19 +64,19 @@ class KeySetController:
         store = self._context.store
         now_s = trio.current_time()
         wanted = {(key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()}
-        self._next = {each: self._next.get(each, _NextFetch()) for each in wanted}
+        self._next = {key: self._next.get(key, _NextFetch()) for key in wanted}
         if len(store.table(KeySet)):
             await self._context.leading().writer.commit(plan.plan_unused)
         taken: Counter[str] = Counter()
         async with trio.open_nursery() as nursery:
-            for source in sorted(wanted, key=lambda each: self._next[each].at_s):
+            for source in sorted(wanted, key=lambda key: self._next[key].at_s):
                 tenant = source[0][0]
                 if self._next[source].at_s <= now_s and taken[tenant] < TENANT_AT_ONCE_MAX:
                     taken[tenant] += 1
                     nursery.start_soon(self._refresh, source, wanted[source])
                 if taken.total() == AT_ONCE_MAX:
                     break
-        return min((max(each.at_s - trio.current_time(), 0) for each in self._next.values()), default=None)
+        return min((max(fetch.at_s - trio.current_time(), 0) for fetch in self._next.values()), default=None)
 
     async def _refresh(self, source: tuple[plan.Key, str, int], auth: JwtAuth) -> None:
         context = self._context

@@ -34,12 +34,12 @@ def usable_keys(text: str) -> str:
     if not isinstance(given, dict) or not isinstance(given.get("keys"), list):
         raise ValueError('it is not a JSON Web Key Set: {"keys": [...]}')
     found = set()
-    for each in signing_keys({"keys": [_in_base64url(each) for each in given["keys"][:KEYS_MAX]]}):
-        said = each.as_dict(private=False)
-        key = {name: said[name] for name in ("kty", "kid", "alg", *_PUBLIC[each.key_type]) if name in said}
+    for signing_key in signing_keys({"keys": [_in_base64url(entry) for entry in given["keys"][:KEYS_MAX]]}):
+        said = signing_key.as_dict(private=False)
+        key = {name: said[name] for name in ("kty", "kid", "alg", *_PUBLIC[signing_key.key_type]) if name in said}
         allowed = _ALGORITHMS.get(str(key["crv"]) if "crv" in key else None, ())
-        if isinstance(each, RSAKey):
-            numbers = each.public_key.public_numbers()
+        if isinstance(signing_key, RSAKey):
+            numbers = signing_key.public_key.public_numbers()
             if numbers.e not in (3, 65_537) or not RSA_BITS_MIN <= numbers.n.bit_length() <= RSA_BITS_MAX:
                 continue
         if allowed and key.get("alg", allowed[0]) in allowed:

@@ -46,7 +46,7 @@ def find_former_node(
     if (node := store.table(Node).unique("name", request.node_name)) is None:
         return None
     request.labels.update({**node.meta.labels, **request.labels})
-    permissions = [each for each in cluster_of(store).permissions if each.node_id == node.meta.id]
+    permissions = [permission for permission in cluster_of(store).permissions if permission.node_id == node.meta.id]
     return FormerNode(permissions)
 
 

@@ -76,7 +76,7 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
     if status.damaged and [peer.node_id for peer in stored.membership] == [own_id]:
         return _sole_voter_plan(stored, status.error)
     # A voter with a new log is up, but no part of any majority.
-    answers = {node_id: each for node_id, each in answers.items() if not _has_new_log(node_id, each)}
+    answers = {node_id: answer for node_id, answer in answers.items() if not _has_new_log(node_id, answer)}
     plan = recover_plan(stored, own_id, answers, heard_ms)
     names = {node.meta.id: node.meta.name for node in stored.store.table(objects.Node)}
     require_best_survivor(stored, answers, names)

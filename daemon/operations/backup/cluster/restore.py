@@ -120,7 +120,7 @@ def restored(
     node.site_key = public_site_key(key)
     _inherit_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
     homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
-    sources = [each.meta.id for each in store.table(BackupTarget) if series_of(each) == origin.series]
+    sources = [target.meta.id for target in store.table(BackupTarget) if series_of(target) == origin.series]
     _resume_backups(store, request.HasField("source"), now_unix_ms)
     replaced = _replace_nodes(store, node, now_unix_ms)
     _rewrap_cluster_key(store, cluster_key, now_unix_ms)
@@ -141,7 +141,7 @@ def restored(
         _apply(store, TransactionBuilder().update(rules.with_node(store, cluster_of(store), node)), now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
     identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
-    for target in [deepcopy(each) for each in store.table(BackupTarget) if each.meta.id in sources]:
+    for target in [deepcopy(target) for target in store.table(BackupTarget) if target.meta.id in sources]:
         hosts = origin.hosts or host_access(identity, target)
         set_access(identity, target, request.source, hosts)  # the stored keys may be revoked
         _apply(store, TransactionBuilder().update(target), now_unix_ms)

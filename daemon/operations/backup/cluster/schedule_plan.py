@@ -51,7 +51,7 @@ def newest_unix_ms(names: Iterable[str], cluster_name: str, now_unix_ms: int, ev
 def _counted(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> list[tuple[int, str]]:
     """Returns the time and name of each backup of this cluster that is not from the future, oldest first."""
     made = sorted((unix_ms, name) for name in names if (unix_ms := _made_unix_ms(name, cluster_name)) is not None)
-    return [each for each in made if each[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]
+    return [entry for entry in made if entry[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]
 
 
 def _made_unix_ms(name: str, cluster_name: str) -> int | None:

@@ -74,7 +74,7 @@ class BackupAgent:
         if (run := self._runs.get(job.run.id)) is None:
             if job.run.node_id:
                 return messages.BackupJobState(result=BackupResult(error=INTERRUPTED))
-            for old in [key for key, each in self._runs.items() if each.ended.is_set()][:-RESULTS_MAX]:
+            for old in [key for key, run in self._runs.items() if run.ended.is_set()][:-RESULTS_MAX]:
                 del self._runs[old]
             run = self._runs[job.run.id] = _Run(job)
             self._new.send_nowait(run)
@@ -95,7 +95,7 @@ class BackupAgent:
 
     def changed(self) -> None:
         """Cancels the runs that the new view rules out. A backup must not delay a move, for which tasks are stopped."""
-        for run in (each for each in self._runs.values() if not each.ended.is_set()):
+        for run in (run for run in self._runs.values() if not run.ended.is_set()):
             volume = self.host.view.volume(run.job.volume_id)
             if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
                 run.why_stopped = "the volume is being moved, converted or removed"

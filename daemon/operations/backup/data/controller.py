@@ -57,7 +57,7 @@ class BackupController:
         self._state = state
         self._wake = Signal()
         self._progress: dict[str, BackupProgress] = {}  # by the id of each run that is followed
-        self._locks = TargetLocks(lambda: [status_of(each).run for each in running(voter.store)], self._wake.set)
+        self._locks = TargetLocks(lambda: [status_of(subject).run for subject in running(voter.store)], self._wake.set)
         self.target_maintenance = TargetMaintenance(voter, open_repository, self._locks, self._commit)
         self._comparison = TargetComparison(voter, open_repository, self._commit)
         self._boundary = RoundFaultBoundary("backup schedules")

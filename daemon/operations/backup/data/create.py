@@ -47,7 +47,7 @@ class BackupMaker:
 
     async def back_up(self, work: BackupContext) -> BackupResult:
         problems: list[str] = []
-        dumps = any(each.HasField("dump") for each in work.job.hooks.values())
+        dumps = any(hook.HasField("dump") for hook in work.job.hooks.values())
         try:
             result = await (self._dump if dumps else self._copy)(work, problems)
         except StorageFailure as error:
@@ -65,7 +65,7 @@ class BackupMaker:
             await self._wait_for_start(work)
         job = work.job
         hooked = work.hooked()
-        if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
+        if (dumping := next((pair for pair in hooked if pair[1].HasField("dump")), None)) is None:
             advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
             raise StorageFailure(f"no task is running that could make the dump; start its service, or {advice}")
 
@@ -97,8 +97,8 @@ class BackupMaker:
         enter_phase(work.progress, "waits until the service has started")
         with trio.move_on_after(START_S_MAX), contextlib.suppress(StorageFailure):
             while True:
-                users = (each for each in work.users() if each.status.ready or each.status.health == HEALTH_UNHEALTHY)
-                started = {each.task.meta.id for each in users}
+                users = (user for user in work.users() if user.status.ready or user.status.health == HEALTH_UNHEALTHY)
+                started = {user.task.meta.id for user in users}
                 for task_id, hooks in work.hooked():
                     if task_id in started and hooks.HasField("dump"):
                         await self.hooks.check(task_id, hooks, drill=False)
@@ -192,8 +192,8 @@ async def _read_back(work: BackupContext, result: BackupResult) -> None:
     """Reads the backup back, since restic does not rewrite data that it believes it has. Changes `result` in place."""
     enter_phase(work.progress, "reading the backup back")
     try:
-        for each in filter(None, (result.snapshot.id, result.snapshot.files_id)):
-            await work.repository.dump(each, "/", ignore)
+        for snapshot_id in filter(None, (result.snapshot.id, result.snapshot.files_id)):
+            await work.repository.dump(snapshot_id, "/", ignore)
     except ResticFailure as error:
         result.error = f"it relies on damaged data ({error}); see `fairway backup verify --from {work.job.run.target}`"
         result.snapshot.incomplete = True

@@ -74,7 +74,7 @@ def plan_schedules(draft: Draft) -> None:
         draft.edit(first).backup_status.first_drill_due = False  # without room, the next backup asks again
         draft.isolate(first.meta.id, _plan_first_drill, draft, first)
         return
-    for volume in sorted(volumes.where(_has_schedule), key=lambda each: each.backup_status.drill_due_unix_ms):
+    for volume in sorted(volumes.where(_has_schedule), key=lambda volume: volume.backup_status.drill_due_unix_ms):
         due_unix_ms = volume.backup_status.drill_due_unix_ms
         if due_unix_ms > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
@@ -117,8 +117,8 @@ def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
     else:
         pool = DEFAULT_POOL
         scratch.storage.size_bytes = need_of_dump(snapshot).wanted_bytes
-    pools = (each for each in node.description.storage.pools if each.name == pool)
-    if sum(draft.pools.left_bytes(node.meta.id, each) for each in pools) < ROOM_FACTOR * scratch.storage.size_bytes:
+    pools = (candidate for candidate in node.description.storage.pools if candidate.name == pool)
+    if sum(draft.pools.left_bytes(node.meta.id, pool) for pool in pools) < ROOM_FACTOR * scratch.storage.size_bytes:
         return False
     task = Task(meta=scratch.meta, spec=_isolated_spec(store, service, volume, ""))
     return not (own_volume_refusal(draft, scratch) or Quotas(store.table(Tenant), store.table(Task)).refusal(task))
@@ -143,8 +143,8 @@ def _plan_schedule(draft: Draft, volume: Volume) -> bool:
 
 def drill_of(store: Store, volume: Volume) -> BackupRun | None:
     """Returns the volume's drill that is in progress, if any."""
-    runs = (each.backup_status.run for each in store.table(Volume).where(is_drill))
-    return next((each for each in runs if each.drill_of == volume.meta.id), None)
+    runs = (other.backup_status.run for other in store.table(Volume).where(is_drill))
+    return next((run for run in runs if run.drill_of == volume.meta.id), None)
 
 
 def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> BackupRun:
@@ -191,7 +191,7 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
     def rank(service: Service) -> tuple[bool, bool, bool, str]:
         hooks = hooked.get(service.meta.id)
         mounts = mounts_of(draft.store, service, volume)
-        only_reads = all(each.read_only for each in mounts)
+        only_reads = all(mount.read_only for mount in mounts)
         return not (hooks and hooks.HasField("load")), hooks is None, only_reads, service.meta.name
 
     users = (service for service, _ in users_of(draft, volume) if not (service.removing or is_job(service.spec)))
@@ -201,14 +201,16 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
 def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
     """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
     own = spec_for(service, volume)
-    targets = {each.target for each in mounts_of(store, service, volume)}
+    targets = {mount.target for mount in mounts_of(store, service, volume)}
     spec = one_off_spec(ServiceSpec(resources=own.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
         spec.resources.ClearField(name)
     spec.container.CopyFrom(own.container)
     for name in (*_HOST_ACCESS_FIELDS, "network_shared", "post_start", "pre_stop"):
         spec.container.ClearField(name)  # type: ignore[arg-type]
-    usual = (each for each in own.container.cap_add if not required_access(ContainerSpec(cap_add=[each])))
+    usual = (
+        capability for capability in own.container.cap_add if not required_access(ContainerSpec(cap_add=[capability]))
+    )
     spec.container.cap_add[:] = usual
     for mount in spec.container.mounts:
         if mount.target in targets:
@@ -217,7 +219,7 @@ def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str)
             mount.read_only = True
         elif mount.kind in (Mount.KIND_VOLUME, Mount.KIND_REMOTE):
             mount.CopyFrom(Mount(kind=Mount.KIND_VOLUME, target=mount.target))
-    hooked = any(each.meta.id == service.meta.id for each, _ in hooks_of(store, volume))
+    hooked = any(other.meta.id == service.meta.id for other, _ in hooks_of(store, volume))
     if hooked:
         spec.backup.CopyFrom(service.spec.backup)
     spec.backup.volume = scratch

@@ -50,7 +50,7 @@ class Hooks:
     async def around(self, tasks: Sequence[TaskHooks], problems: list[str]) -> AsyncIterator[None]:
         """Runs the `before` and `after` hooks around the block, and appends failures of `after` to `problems`."""
         async with contextlib.AsyncExitStack() as stack:
-            for task_id, hooks in sorted(tasks, key=lambda each: each[0]):
+            for task_id, hooks in sorted(tasks, key=lambda task: task[0]):
                 if hooks.HasField("before") or hooks.HasField("after"):
                     await stack.enter_async_context(self._around_one(task_id, hooks, problems))
             yield
@@ -160,7 +160,7 @@ class Hooks:
 
         with trio.CancelScope() as stall:
             await self._run("load", task_id, hooks.load, note if hooks.recipe else None, timed_feed)
-            return ["".join(filter(str.isprintable, each)) for each in notes.decode(errors="replace").splitlines()]
+            return ["".join(filter(str.isprintable, line)) for line in notes.decode(errors="replace").splitlines()]
         raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_TIMEOUT_HINT}")
 
     async def _run(
@@ -230,6 +230,6 @@ def _time(seconds: float) -> str:
 
 def _cause(output: bytes) -> str:
     """Returns the first line that mentions an error, or else the last. Database clients print the statement last."""
-    lines = [each.strip() for each in output.decode(errors="replace").strip().split("\n")]
+    lines = [line.strip() for line in output.decode(errors="replace").strip().split("\n")]
     line = next(filter(_ERROR.search, lines), lines[-1])
-    return "".join(each for each in line[:CAUSE_CHARACTERS_MAX] if each.isprintable())
+    return "".join(character for character in line[:CAUSE_CHARACTERS_MAX] if character.isprintable())

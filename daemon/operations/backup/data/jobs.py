@@ -38,7 +38,7 @@ def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
 
 def _mounts_in(store: Store, service: Service, spec: ServiceSpec, volume: Volume) -> list[Mount]:
     found = (
-        (each, volume_of(store, service.meta.tenant, service.app, spec, each.source)) for each in named_mounts(spec)
+        (mount, volume_of(store, service.meta.tenant, service.app, spec, mount.source)) for mount in named_mounts(spec)
     )
     return [mount for mount, named in found if named is not None and named.meta.id == volume.meta.id]
 
@@ -49,9 +49,9 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
     for service, _ in users_of(Draft(store, 0, str), volume):
         name = service.spec.backup.volume
         mounts = mounts_of(store, service, volume)
-        meant = [each for each in mounts if not name or each.source in (name, f"{name}.{slot}")]
+        meant = [mount for mount in mounts if not name or mount.source in (name, f"{name}.{slot}")]
         if service.spec.HasField("backup") and meant:
-            mount = min(meant, key=lambda each: len(each.subpath))
+            mount = min(meant, key=lambda mount: len(mount.subpath))
             hooks = with_commands(service.spec.backup, service.spec.container, mount.target)
             for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):  # it dumps only what it sees
                 hooks.exclude[index] = posixpath.normpath(posixpath.join(mount.subpath, hooks.exclude[index]))
@@ -104,7 +104,7 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
             hooks.timeout_ms = _default_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)
         if job.run.load and hooks.HasField("load"):
-            job.subpaths.extend(clean_subpath(each.subpath) for each in mounts_of(store, service, volume))
+            job.subpaths.extend(clean_subpath(mount.subpath) for mount in mounts_of(store, service, volume))
     return job
 
 
@@ -133,7 +133,7 @@ def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
     for task in filter(alive, _tasks_of(draft, volume)):
         service = draft.store.get(Service, task.service_id)
         mounts = _mounts_in(draft.store, service, spec_of(task), volume) if service is not None else []
-        if any(PurePosixPath(each.subpath).is_relative_to(path) for each in mounts):
+        if any(PurePosixPath(mount.subpath).is_relative_to(path) for mount in mounts):
             stop_and_replace(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
 
 

@@ -49,9 +49,9 @@ def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None
     target.old_key_ids[:] = sorted({*target.old_key_ids, *keys.ids})
     target.rekeyed_unix_ms = draft.now_unix_ms
     target.retention_problem = ""
-    for each in draft.store.table(BackupTarget):
-        if each.policy.cron:
-            draft.edit(each).status.due_unix_ms = draft.now_unix_ms
+    for other in draft.store.table(BackupTarget):
+        if other.policy.cron:
+            draft.edit(other).status.due_unix_ms = draft.now_unix_ms
     if target.HasField("policy"):
         plan_cluster_backup(draft, BackUpClusterRequest(policy=BackupPolicy(target=name)))
 
@@ -72,4 +72,6 @@ async def remove_old_keys(own: Repository, target: BackupTarget) -> None:
 
 def plan_keys_removed(draft: Draft, before: BackupTarget) -> None:
     if (target := draft.store.get(BackupTarget, before.meta.id)) is not None:
-        draft.edit(target).old_key_ids[:] = [each for each in target.old_key_ids if each not in before.old_key_ids]
+        draft.edit(target).old_key_ids[:] = [
+            old_key_id for old_key_id in target.old_key_ids if old_key_id not in before.old_key_ids
+        ]

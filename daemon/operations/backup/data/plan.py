@@ -100,7 +100,7 @@ def plan_schedules(draft: Draft) -> None:
     store = draft.store
     runs = Counter(map(_share_of, running(store)))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
-    for subject in sorted(subjects, key=lambda each: status_of(each).due_unix_ms):
+    for subject in sorted(subjects, key=lambda subject: status_of(subject).due_unix_ms):
         if draft.full:
             break
         if (due_unix_ms := status_of(subject).due_unix_ms) > draft.now_unix_ms:
@@ -246,7 +246,7 @@ def _schedule_state_backup(draft: Draft, name: str, first: bool) -> None:
 def with_slots(store: Store, named: Volume) -> Iterator[Volume]:
     """Yields the volume itself, or its per-task volumes if it is only their template."""
     beside = store.table(Volume).by("app", (named.meta.tenant, named.app))
-    slots = [each for each in volume_and_slots(named, beside) if each.meta.id != named.meta.id]
+    slots = [volume for volume in volume_and_slots(named, beside) if volume.meta.id != named.meta.id]
     unused = not named.node_id and not named.backup_status.awaited
     yield from sorted(slots, key=full_name) if slots and unused else [named]
 

@@ -26,12 +26,19 @@ def dumped_volume(store: Store, volume: Volume) -> Volume | None:
     if (service := _replicating_service(store, volume)) is None or not service.spec.replicas or service.stopped:
         return volume
     claimants = primaries(store, service.meta.id)
-    return next((each for each in _of_slots(store, volume) if len(claimants) == 1 and uses(claimants[0], each)), None)
+    return next(
+        (
+            slot_volume
+            for slot_volume in _of_slots(store, volume)
+            if len(claimants) == 1 and uses(claimants[0], slot_volume)
+        ),
+        None,
+    )
 
 
 def without_standbys(store: Store, volumes: Sequence[Volume]) -> list[Volume]:
     """Returns those of a volume's slots that are backed up themselves. Raises Refused if none is."""
-    if kept := [each for each in volumes if dumped_volume(store, each) == each]:
+    if kept := [volume for volume in volumes if dumped_volume(store, volume) == volume]:
         return kept
     dumped = dumped_volume(store, volumes[0])
     which = f"back up volume {full_name(dumped)}" if dumped is not None else "there is none"
@@ -62,7 +69,7 @@ def check_newest(store: Store, volume: Volume, chosen: BackupSnapshot) -> None:
     """Raises Refused if a later primary has made a newer dump than the one that a restore would take by default."""
     if chosen.kind != DUMP or _replicating_service(store, volume) is None:
         return
-    newest = max(_of_slots(store, volume), key=lambda each: each.backup_status.good.snapshot.unix_ms)
+    newest = max(_of_slots(store, volume), key=lambda other: other.backup_status.good.snapshot.unix_ms)
     if newest.meta.id != volume.meta.id and newest.backup_status.good.snapshot.unix_ms > chosen.unix_ms:
         raise Refused(
             f"the last dump of volume {full_name(volume)} is of {utc_text(chosen.unix_ms)}, and a later primary has "
@@ -80,4 +87,4 @@ def _replicating_service(store: Store, volume: Volume) -> Service | None:
 
 def _of_slots(store: Store, volume: Volume) -> list[Volume]:
     beside = store.table(Volume).by("app", (volume.meta.tenant, volume.app))
-    return [each for each in beside if slot_stem(each.meta.name) == slot_stem(volume.meta.name)]
+    return [other for other in beside if slot_stem(other.meta.name) == slot_stem(volume.meta.name)]

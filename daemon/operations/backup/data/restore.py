@@ -58,7 +58,7 @@ class Restorer:
         try:
             return await self.room.run(work, lambda: self._restore(work), lambda: self._stop(work, Stage(frozenset())))
         except (Refused, ResticFailure) as error:
-            if not any(isinstance(each, ResticFailure) for each in (error, error.__cause__)):
+            if not any(isinstance(cause, ResticFailure) for cause in (error, error.__cause__)):
                 raise
             verify = f"`fairway backup verify --from {work.job.run.target}`"
             raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
@@ -111,7 +111,7 @@ class Restorer:
         await self._check_data_inside(work, path)
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
-        is_postgres = any(each.recipe == "postgres" for each in work.job.hooks.values())
+        is_postgres = any(hook.recipe == "postgres" for hook in work.job.hooks.values())
         settings = await trio.to_thread.run_sync(postgres_settings.hold_back, fresh, is_postgres) if loads else None
         await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         async with self._stage(work) as stage:
@@ -145,7 +145,7 @@ class Restorer:
         task_ids = {task_id for task_id, hooks in work.hooked() if hooks.HasField("load")}
         if not run.load or work.volume.backup_status.loading:
             return
-        for other in [each for each in self.view.volumes if each.anonymous.task_id in task_ids]:
+        for other in [volume for volume in self.view.volumes if volume.anonymous.task_id in task_ids]:
             if other.meta.created_unix_ms <= run.started_unix_ms and await trio.to_thread.run_sync(is_empty, path):
                 async with self.room.serving.files(other.meta.id) as data:
                     if not await trio.to_thread.run_sync(initial_files.is_unwritten, data):
@@ -175,8 +175,8 @@ class Restorer:
 
         def has_stopped() -> bool:
             run = (self.view.volume(work.volume.meta.id) or Volume()).backup_status.run
-            tasks = (each for each in self.view.tasks if uses(each, work.volume))
-            going = {each.meta.id for each in tasks if each.desired != DESIRED_STATE_RUNNING} | stage.task_ids
+            tasks = (task for task in self.view.tasks if uses(task, work.volume))
+            going = {task.meta.id for task in tasks if task.desired != DESIRED_STATE_RUNNING} | stage.task_ids
             heard = run.id != work.job.run.id or run.restarts >= work.progress.restarts
             return heard and not any(map(self.may_have, going))
 
@@ -202,12 +202,12 @@ class Restorer:
             while True:
                 if has_failed():
                     raise StorageFailure("its service has ended on the restored data")
-                ready = {each.task.meta.id for each in work.users() if each.status.ready} | self.gate.held
+                ready = {user.task.meta.id for user in work.users() if user.status.ready} | self.gate.held
                 for task_id, hooks in work.hooked():
                     if task_id in ready and is_meant(task_id) and _takes_part(work.job.run, hooks):
                         return task_id, hooks
                 await trio.sleep(POLL_S)
-        why = next((f" ({each.status.message})" for each in work.users() if each.status.message), "")
+        why = next((f" ({user.status.message})" for user in work.users() if user.status.message), "")
         raise StorageFailure(f"no task of its service has become healthy within {TASK_S_MAX / 60:.0f} minutes{why}")
 
     async def _load(self, work: BackupContext, loading: TaskHooks) -> BackupResult:
@@ -234,7 +234,7 @@ def _is_checked(work: BackupContext, task_id: str, hooks: BackupHooks) -> bool:
     asks_server = hooks.recipe in RECIPES and bool(RECIPES[hooks.recipe].ready)
     has_command = asks_server or (bool(work.job.run.drill_of) and hooks.HasField("check"))
     return has_command or any(
-        each.status.health == HEALTH_HEALTHY for each in work.users() if each.task.meta.id == task_id
+        user.status.health == HEALTH_HEALTHY for user in work.users() if user.task.meta.id == task_id
     )
 
 
@@ -246,7 +246,7 @@ async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str
         tell = enter_phase(work.progress, "restoring")
         top = f"/{fresh.name}/"
         await work.repository.restore(
-            files_id, fresh.parent, tell, [top + each for each in exclude], only and top + only
+            files_id, fresh.parent, tell, [top + pattern for pattern in exclude], only and top + only
         )
     if snapshot.kind == DUMP or only:
         await trio.to_thread.run_sync(volume_import.make_top, path)
@@ -264,7 +264,7 @@ async def _download_dump(work: BackupContext, fresh: Path) -> Path:
 async def _unpack_file_dump(work: BackupContext, fresh: Path) -> bool:
     """Unpacks a dump that consists of files, and returns whether it is one. Such a service keeps its own database: if
     it started without that, it might fail, or delete the files that no row refers to."""
-    hooks = next((each for _, each in sorted(work.job.hooks.items()) if each.HasField("load")), BackupHooks())
+    hooks = next((hook for _, hook in sorted(work.job.hooks.items()) if hook.HasField("load")), BackupHooks())
     names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
     if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where they belong
         return False

@@ -65,25 +65,27 @@ def choose(
     newest that the volume itself has made and that is neither known to be damaged nor behind an earlier one."""
     name = full_name(volume)
     if request.snapshot:
-        found = [each for each in snapshots if each.id.startswith(request.snapshot)]
+        found = [snapshot for snapshot in snapshots if snapshot.id.startswith(request.snapshot)]
         if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS:
             message = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
             raise Refused(message, Kind.NOT_FOUND)
         return found[0]
-    whole = [each for each in snapshots if not each.incomplete and (request.cluster or not each.foreign)]
+    whole = [
+        snapshot for snapshot in snapshots if not snapshot.incomplete and (request.cluster or not snapshot.foreign)
+    ]
     if request.at_unix_ms:
-        whole = [each for each in whole if each.unix_ms // 1000 <= request.at_unix_ms // 1000]
+        whole = [backup for backup in whole if backup.unix_ms // 1000 <= request.at_unix_ms // 1000]
     if request.cluster:
         require_one_history(whole)
-    whole = [each for each in whole if not each.damaged] or whole
+    whole = [backup for backup in whole if not backup.damaged] or whole
     if whole and not request.at_unix_ms:
-        whole = [each for each in whole if not each.behind] or whole
-        whole = [each for each in whole if each.history == whole[-1].history]
+        whole = [backup for backup in whole if not backup.behind] or whole
+        whole = [backup for backup in whole if backup.history == whole[-1].history]
         status = volume.backup_status
         for series in (status.ahead.series or series_of(volume), status.good.snapshot.series):
-            if own := [each for each in whole if each.series == series]:
+            if own := [backup for backup in whole if backup.series == series]:
                 return own[-1]
-    if not whole and (foreign := [each for each in snapshots if each.foreign]) and not request.cluster:
+    if not whole and (foreign := [snapshot for snapshot in snapshots if snapshot.foreign]) and not request.cluster:
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
     if not whole:
         message = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
@@ -108,13 +110,23 @@ def restore_choice(
             f"`fairway backup ls --volume {name}` with --backup ID, or those of an earlier cluster with --cluster",
             Kind.NOT_POSSIBLE,
         )
-    damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
-    earlier = [each for each in snapshots if each.earlier_volume and not (each.incomplete or each.damaged)]
+    damaged = sum(
+        snapshot.damaged for snapshot in snapshots if snapshot.unix_ms > chosen.unix_ms and not snapshot.foreign
+    )
+    earlier = [
+        snapshot for snapshot in snapshots if snapshot.earlier_volume and not (snapshot.incomplete or snapshot.damaged)
+    ]
     good = volume.backup_status.good.snapshot
     meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
-    is_lost = meant and good.unix_ms > chosen.unix_ms and not any(each.id.startswith(good.id) for each in snapshots)
+    is_lost = (
+        meant and good.unix_ms > chosen.unix_ms and not any(snapshot.id.startswith(good.id) for snapshot in snapshots)
+    )
     before = earlier[-1] if earlier and not chosen.earlier_volume else None
-    behind = [each for each in snapshots if each.behind and each.unix_ms > chosen.unix_ms and not request.at_unix_ms]
+    behind = [
+        snapshot
+        for snapshot in snapshots
+        if snapshot.behind and snapshot.unix_ms > chosen.unix_ms and not request.at_unix_ms
+    ]
     return RestoreChoice(volume, chosen, damaged, before, good if is_lost else None, behind[-1] if behind else None)
 
 
@@ -132,14 +144,14 @@ def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
 def waiting_volumes(store: Store) -> list[Volume]:
     """Returns the volumes that `restore --all` applies to."""
     nodes = store.table(Node).by_id()
-    lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
-    return sorted((each for each in lacking if not is_running(each)), key=full_name)
+    lacking = (volume for volume in store.table(Volume) if lacks_data(volume) or is_orphaned(volume, nodes))
+    return sorted((volume for volume in lacking if not is_running(volume)), key=full_name)
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
     """Returns whether it is still unknown if the data is lost. Right after `cluster restore`, no host is ready yet."""
-    asked = [each for each, node in nodes.items() if node.state == NODE_STATE_READY]
-    unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
+    asked = [node_id for node_id, node in nodes.items() if node.state == NODE_STATE_READY]
+    unanswered = volume.HasField("search") and any(node_id not in volume.search.finds for node_id in asked)
     return not asked or unanswered or is_orphaned(volume, nodes)
 
 
@@ -200,7 +212,7 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
 def _check_not_hidden(draft: Draft, volume: Volume) -> None:
     """Raises Refused if an anonymous volume lies within the loading service's mount. The load would overwrite it."""
     for service in (service for service, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")):
-        above = tuple(f"{normal_target(each.target)}/" for each in mounts_of(draft.store, service, volume))
+        above = tuple(f"{normal_target(mount.target)}/" for mount in mounts_of(draft.store, service, volume))
         for inner in of_service(draft, service):
             owner = inner.anonymous
             if owner.target.startswith(above) and is_mounted(owner, service.spec, image_of(draft, service)):
@@ -241,7 +253,9 @@ def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) 
     if not volume.HasField("search") or replace:
         return
     finds = volume.search.finds
-    if unsure := sorted(node.meta.name for each, node in nodes.items() if each not in finds or finds[each].kind):
+    if unsure := sorted(
+        node.meta.name for node_id, node in nodes.items() if node_id not in finds or finds[node_id].kind
+    ):
         raise Refused(
             f"newer data of volume {name} may be on {names_text(unsure, 'hosts', 10)}. Start or join each host, or "
             "remove it with `fairway host rm --force HOST`; --replace restores regardless",
@@ -272,7 +286,7 @@ def _begin(
     run.replace, run.path = request.replace, _checked_path(draft, snapshot, request)
     loading = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
     loads = run.load = snapshot.kind == DUMP and bool(loading) and not run.path
-    run.staged = loads and _is_staged(draft, snapshot, request, empty, any(each.recipe for each in loading))
+    run.staged = loads and _is_staged(draft, snapshot, request, empty, any(hooks.recipe for hooks in loading))
     if loads:
         _check_loader(draft, volume)
         check_alone(draft.store, volume)
@@ -308,7 +322,7 @@ def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]
     stem, _, slot = (name := full_name(volume)).rpartition(".")
     users = [service for service, _ in users_of(draft, volume)]
     hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
-    if users and all(is_global(each.spec) for each in users) and slot.isdecimal() and int(slot) not in hosts:
+    if users and all(is_global(user.spec) for user in users) and slot.isdecimal() and int(slot) not in hosts:
         others = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
         raise Refused(
             f"volume {name} is of a global service, and its host was removed. Restore it into the volume of another "
@@ -353,14 +367,14 @@ def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
                 return nodes[other.node_id]
     why_not = dict(_refusals(draft, volume, nodes))
     if not (able := nodes.keys() - why_not.keys()):
-        reasons = "; ".join(sorted(f"{nodes[each].meta.name} {why}" for each, why in why_not.items())[:5])
+        reasons = "; ".join(sorted(f"{nodes[node_id].meta.name} {why}" for node_id, why in why_not.items())[:5])
         raise Refused(
             f"no host can take volume {full_name(volume)}: {reasons}. Name one with --host", Kind.NOT_POSSIBLE
         )
     counts = dict.fromkeys(nodes, 0)
-    for each in draft.volumes():
-        counts[each.node_id] = counts.get(each.node_id, 0) + 1
-    return nodes[min(able, key=lambda each: (counts[each], nodes[each].meta.name))]
+    for placed in draft.volumes():
+        counts[placed.node_id] = counts.get(placed.node_id, 0) + 1
+    return nodes[min(able, key=lambda node_id: (counts[node_id], nodes[node_id].meta.name))]
 
 
 def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:

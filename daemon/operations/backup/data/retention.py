@@ -39,7 +39,7 @@ def due_at(store: Store, target: BackupTarget) -> list[Subject]:
     def target_of(volume: Volume) -> str:
         return volume.backup.target or volume.backup_status.last.target
 
-    volumes = (each for each in store.table(Volume).where(_is_due) if target_of(each) == target.meta.name)
+    volumes = (volume for volume in store.table(Volume).where(_is_due) if target_of(volume) == target.meta.name)
     return [*volumes, *filter(_is_due, [target])]
 
 
@@ -51,22 +51,22 @@ async def forget_expired(
     repository: Repository, subjects: Sequence[Subject], cluster_id: str, now_unix_ms: int
 ) -> list[Cleanup]:
     """Removes the expired snapshots of the subjects. Raises ResticFailure, OSError."""
-    own = [each for each in await repository.snapshots() if each.cluster_id == cluster_id]
+    own = [backup for backup in await repository.snapshots() if backup.cluster_id == cluster_id]
     for subject in subjects:
-        for each in own:
-            if not each.incomplete and each.id.startswith(tuple(status_of(subject).incomplete_ids)):
+        for backup in own:
+            if not backup.incomplete and backup.id.startswith(tuple(status_of(subject).incomplete_ids)):
                 await repository.unlock()
-                await repository.mark_incomplete(each)
+                await repository.mark_incomplete(backup)
     cleanups = [_cleanup(subject, own, now_unix_ms) for subject in subjects]
-    await forget(repository, own, [each for cleanup in cleanups for each in cleanup.removed])
+    await forget(repository, own, [backup for cleanup in cleanups for backup in cleanup.removed])
     return cleanups
 
 
 async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed: Sequence[BackupSnapshot]) -> None:
     """Removes the snapshots, and the images that only they use. `own` lists all snapshots of this cluster."""
-    ids = {each for snapshot in removed for each in (snapshot.id, snapshot.files_id) if each}
-    if any(each.kind == STATE for each in removed):
-        ids.update(_unused_images([each for each in own if each.id not in ids]))
+    ids = {snapshot_id for snapshot in removed for snapshot_id in (snapshot.id, snapshot.files_id) if snapshot_id}
+    if any(backup.kind == STATE for backup in removed):
+        ids.update(_unused_images([backup for backup in own if backup.id not in ids]))
     if ids:
         await repository.unlock()
         await repository.forget(sorted(ids))
@@ -76,22 +76,26 @@ def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) 
     """Selects the expired snapshots, or none while the last good backup is missing, has shrunk or is behind."""
     status = status_of(subject)
     policy = policy_of(subject)
-    series = [each for each in own if each.series == series_of(subject)]
+    series = [backup for backup in own if backup.series == series_of(subject)]
     annotate(series, status)
-    series = [each for each in series if not each.incomplete]
-    newest = [each for each in series if status.good.files and each.id.startswith(status.good.snapshot.id)]
+    series = [backup for backup in series if not backup.incomplete]
+    newest = [backup for backup in series if status.good.files and backup.id.startswith(status.good.snapshot.id)]
     is_behind = status.HasField("ahead") or forgotten(subject, series)
     if policy is None or not newest or is_behind or status.HasField("before_shrinking"):
         return Cleanup(subject, series, [])
-    return Cleanup(subject, series, [each for each in expired(series, policy, now_unix_ms) if each not in newest])
+    return Cleanup(subject, series, [backup for backup in expired(series, policy, now_unix_ms) if backup not in newest])
 
 
 def _unused_images(kept: Sequence[BackupSnapshot]) -> list[str]:
     """Returns the ids of unused image snapshots, except those newer than every state: a new state may need them."""
-    states = [each for each in kept if each.kind == STATE]
-    used = {digest for each in states for digest in each.images}
+    states = [backup for backup in kept if backup.kind == STATE]
+    used = {digest for state in states for digest in state.images}
     newest = max((s.unix_ms for s in states), default=0)
-    return [each.id for each in kept if each.kind == IMAGE and each.unix_ms < newest and used.isdisjoint(each.images)]
+    return [
+        backup.id
+        for backup in kept
+        if backup.kind == IMAGE and backup.unix_ms < newest and used.isdisjoint(backup.images)
+    ]
 
 
 def plan_retained(draft: Draft, target_id: str, cleanups: Sequence[Cleanup]) -> None:
@@ -102,8 +106,8 @@ def plan_retained(draft: Draft, target_id: str, cleanups: Sequence[Cleanup]) -> 
         if status.last.id == status_of(before).last.id and policy_of(stored) == policy_of(before):
             status.retention_due = False
             del status.incomplete_ids[:]
-            gone = {each.id for each in removed}
-            remember(status, (each for each in series if each.id not in gone), policy_of(stored))
+            gone = {backup.id for backup in removed}
+            remember(status, (backup for backup in series if backup.id not in gone), policy_of(stored))
         plan_removed(draft, target_id, stored.meta.id, removed)
 
 
@@ -115,9 +119,9 @@ def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequenc
     plan_recheck(draft, target)
     if (subject := find_subject(draft.store, subject_id)) is not None:
         status = status_of(draft.edit(subject))
-        gone = {each.id[:ID_CHARACTERS] for each in removed}
+        gone = {backup.id[:ID_CHARACTERS] for backup in removed}
         status.removed = f"{format_backups(removed)} from {target.meta.name}"
-        remember(status, [each for each in status.known if each.id not in gone], policy_of(subject))
+        remember(status, [backup for backup in status.known if backup.id not in gone], policy_of(subject))
         if status.failure:
             draft.edit(target).pruned_unix_ms = 0
 
@@ -128,17 +132,23 @@ def chosen_for_removal(
     """Returns the snapshots that `ids` name among the subject's `snapshots` (oldest first). Raises Refused."""
     chosen = set[str]()
     for given in ids:
-        found = [each.id for each in snapshots if each.id.startswith(given)]
+        found = [snapshot.id for snapshot in snapshots if snapshot.id.startswith(given)]
         if len(found) != 1 or len(given) < ID_CHARACTERS:
             raise Refused(f"there is no backup {given[:64]!r} of it at that target", Kind.NOT_FOUND)
         chosen.update(found)
-    removed = [each for each in snapshots if each.id in chosen]
-    others = (each for each in snapshots if each.id not in chosen and each.kind != IMAGE)
-    left = {each.volume for each in others if not (each.incomplete or each.shrunk or each.damaged or each.foreign)}
+    removed = [snapshot for snapshot in snapshots if snapshot.id in chosen]
+    others = (snapshot for snapshot in snapshots if snapshot.id not in chosen and snapshot.kind != IMAGE)
+    left = {
+        other.volume for other in others if not (other.incomplete or other.shrunk or other.damaged or other.foreign)
+    }
     good = status_of(subject).good.snapshot.id
-    for each in removed if subject.meta.id else ():
-        if not (each.incomplete or each.foreign) and (each.volume not in left or (good and each.id.startswith(good))):
-            why = f"backup {each.id[:ID_CHARACTERS]} is the last good one; it can be removed once there is a newer one"
+    for backup in removed if subject.meta.id else ():
+        if not (backup.incomplete or backup.foreign) and (
+            backup.volume not in left or (good and backup.id.startswith(good))
+        ):
+            why = (
+                f"backup {backup.id[:ID_CHARACTERS]} is the last good one; it can be removed once there is a newer one"
+            )
             raise Refused(why, Kind.NOT_POSSIBLE)
     return removed
 
@@ -146,8 +156,8 @@ def chosen_for_removal(
 def mark_damaged(snapshots: Sequence[BackupSnapshot], target: BackupTarget) -> None:
     """Marks, in place, the snapshots that the last verification found damaged."""
     damaged = {*target.verification.damaged_ids}
-    for each in snapshots:
-        each.damaged = each.id[:ID_CHARACTERS] in damaged
+    for snapshot in snapshots:
+        snapshot.damaged = snapshot.id[:ID_CHARACTERS] in damaged
 
 
 def plan_outcome(draft: Draft, target_id: str, pruned: bool, problem: str) -> None:

@@ -58,8 +58,8 @@ def plan_growth(draft: Draft, volume_id: str, run_id: str, asked: RestoreGrowth)
     run = draft.edit(volume).backup_status.run
     run.growth.CopyFrom(asked)
     between_bytes = (asked.least_bytes + asked.wanted_bytes) // 2 // STEP_BYTES * STEP_BYTES
-    for each in (asked.wanted_bytes, between_bytes, asked.least_bytes):
-        size_bytes = max(each, volume.storage.size_bytes)
+    for candidate_bytes in (asked.wanted_bytes, between_bytes, asked.least_bytes):
+        size_bytes = max(candidate_bytes, volume.storage.size_bytes)
         run.growth_refusal = _refusal(draft, volume, size_bytes)
         if not run.growth_refusal:
             run.size_before_bytes = run.size_before_bytes or volume.size_bytes

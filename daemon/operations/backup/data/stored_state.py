@@ -74,10 +74,10 @@ class StateWriter:
         zone = target.policy.time_zone
         lacking = []
         mark_damaged(snapshots := await repository.snapshots(), target)
-        whole = (each for each in snapshots if each.kind == IMAGE and not each.damaged)
-        stored = {each.images[0] for each in whole if each.cluster_id == labels.cluster_id}
-        loaded = (each for each in self.voter.store.table(Image) if not each.pulled_unix_ms)
-        names = {each.manifest_digest: each.meta.name for each in loaded if not is_project_files(each.meta.name)}
+        whole = (snapshot for snapshot in snapshots if snapshot.kind == IMAGE and not snapshot.damaged)
+        stored = {backup.images[0] for backup in whole if backup.cluster_id == labels.cluster_id}
+        loaded = (image for image in self.voter.store.table(Image) if not image.pulled_unix_ms)
+        names = {image.manifest_digest: image.meta.name for image in loaded if not is_project_files(image.meta.name)}
         for digest, name in sorted(names.items()):
             try:
                 if digest not in stored:
@@ -122,7 +122,9 @@ class StateWriter:
         index = json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()
         for path, data in (("oci-layout", b'{"imageLayoutVersion":"1.0.0"}'), ("index.json", index)):
             await write(tar_header(path, len(data)) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
-        sizes = {each["digest"]: each["size"] for each in (entry, document["config"], *document["layers"])}
+        sizes = {
+            descriptor["digest"]: descriptor["size"] for descriptor in (entry, document["config"], *document["layers"])
+        }
         for blob, size_bytes in sizes.items():
             await write(tar_header(f"blobs/{blob.replace(':', '/')}", size_bytes))
             async with contextlib.aclosing(self.images.read_blob(blob)) as chunks:
@@ -146,13 +148,15 @@ class StoredState:
     async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
         """Writes the backup to `file`, and returns its sealing key. Raises Refused, ResticFailure, OSError."""
         snapshots = await self._repository.snapshots()
-        states = of_cluster([each for each in snapshots if each.kind == STATE and not each.incomplete], request.cluster)
-        states = [each for each in states if not 0 < request.at_unix_ms // 1000 < each.unix_ms // 1000]
+        states = of_cluster(
+            [snapshot for snapshot in snapshots if snapshot.kind == STATE and not snapshot.incomplete], request.cluster
+        )
+        states = [state for state in states if not 0 < request.at_unix_ms // 1000 < state.unix_ms // 1000]
         if not states:
             when = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
             raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
         require_one_history(states)
-        if states[-1].behind and not request.at_unix_ms and (ahead := [each for each in states if not each.behind]):
+        if states[-1].behind and not request.at_unix_ms and (ahead := [state for state in states if not state.behind]):
             self.warnings.append(
                 "Check that your latest changes are there: later states were passed over, because the cluster had "
                 f"gone back in time. `--at {_format_time(states[-1].unix_ms)}` takes the last of them."
@@ -160,7 +164,7 @@ class StoredState:
             states = ahead
         if unreadable := await self._repository.unreadable_snapshots():
             self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable)}.")
-        stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}
+        stored = {snapshot.images[0]: snapshot.id for snapshot in snapshots if snapshot.kind == IMAGE}
         self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
         hosts = await derived_access(self._open, request.source, await self._repository.identify())
         self.origin = Origin(states[-1].series, hosts if hosts.key_id else None)

@@ -57,7 +57,7 @@ class TargetMaintenance:
         self._paused_until_s.clear()
         self._packs.clear()
         targets = self._voter.store.table(BackupTarget)
-        self._locks.suspected = {each.meta.name for each in targets if each.verification.damaged}
+        self._locks.suspected = {target.meta.name for target in targets if target.verification.damaged}
 
     def note_changed(self, name: str, is_empty: bool) -> None:
         """Notes that a target was created or replaced. An empty repository needs no check after its first backup."""
@@ -67,7 +67,7 @@ class TargetMaintenance:
 
     def start_due(self, nursery: trio.Nursery) -> None:
         store = self._voter.store
-        in_use = {status_of(each).run.target for each in running(store)}
+        in_use = {status_of(subject).run.target for subject in running(store)}
         for target in () if is_rehearsal(store) else store.table(BackupTarget):
             if self._locks.is_reserved(name := target.meta.name):
                 continue
@@ -173,10 +173,12 @@ class TargetMaintenance:
             repository = self._repository(target)
             retention.mark_damaged(listed := await repository.snapshots(), target)
             removed = choose(listed)
-            own = [each for each in listed if each.cluster_id == self._voter.identity.cluster_id]
+            own = [backup for backup in listed if backup.cluster_id == self._voter.identity.cluster_id]
             await retention.forget(repository, own, removed)
             await self._commit(lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed))
-            if {*target.verification.damaged_ids} <= {each.id[:ID_CHARACTERS] for each in removed}:  # or restic refuses
+            if {*target.verification.damaged_ids} <= {
+                backup.id[:ID_CHARACTERS] for backup in removed
+            }:  # or restic refuses
                 await self._prune(target)
         return removed
 

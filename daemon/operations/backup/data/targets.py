@@ -138,14 +138,14 @@ def plan_set(
                 draft.edit(volume).backup_status.due_unix_ms = draft.now_unix_ms
     elif before is not None:
         plan_recheck(draft, before)
-    for each in draft.store.table(BackupTarget):
-        if each.policy.cron:
-            draft.edit(each).status.due_unix_ms = draft.now_unix_ms
+    for existing in draft.store.table(BackupTarget):
+        if existing.policy.cron:
+            draft.edit(existing).status.due_unix_ms = draft.now_unix_ms
     return target
 
 
 def _backed_up_to(store: Store, target: BackupTarget) -> list[Volume]:
-    return [each for each in store.table(Volume) if each.backup_status.good.snapshot.target == target.meta.name]
+    return [volume for volume in store.table(Volume) if volume.backup_status.good.snapshot.target == target.meta.name]
 
 
 def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
@@ -160,25 +160,27 @@ def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
 
 def same_repository_warnings(store: Store, target: BackupTarget) -> list[str]:
     return [
-        f"the target {each.meta.name} has the same repository. When its password changes, give it to both: "
-        f"`fairway backup target create {each.meta.name} --replace`"
-        for each in store.table(BackupTarget)
-        if each.meta.id != target.meta.id and each.location.rstrip("/") == target.location.rstrip("/")
+        f"the target {existing.meta.name} has the same repository. When its password changes, give it to both: "
+        f"`fairway backup target create {existing.meta.name} --replace`"
+        for existing in store.table(BackupTarget)
+        if existing.meta.id != target.meta.id and existing.location.rstrip("/") == target.location.rstrip("/")
     ]
 
 
 def tenant_access_warnings(store: Store, target: BackupTarget) -> list[str]:
     """Warns of the volumes that name the target although their tenants may not use it."""
     name = target.meta.name
-    tenants = sorted({tenant_of(each) for each in store.table(Volume) if each.backup.target == name})
-    cut_off = (each for each in tenants if not may_use(store, target, each))
-    return [warning for each in cut_off for warning in stopped_backups(store, each, name)]
+    tenants = sorted({tenant_of(volume) for volume in store.table(Volume) if volume.backup.target == name})
+    cut_off = (tenant for tenant in tenants if not may_use(store, target, tenant))
+    return [warning for cut_off_tenant in cut_off for warning in stopped_backups(store, cut_off_tenant, name)]
 
 
 def plan_remove(draft: Draft, name: str) -> None:
     """Removes the target and leaves its repository as it is. Raises Refused."""
     target = find_target(draft.store, name)
-    users = [each for each in draft.store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
+    users = [
+        volume for volume in draft.store.table(Volume) if name in (volume.backup.target, status_of(volume).run.target)
+    ]
     if users:
         names = names_text(sorted(map(name_in_cluster, users)), "volumes")
         raise Refused(f"backup target {name} is used by {names}; change their files first", Kind.NOT_POSSIBLE)

@@ -33,7 +33,7 @@ def waits_for_turn(store: Store, subject: Subject) -> bool:
     if not isinstance(subject, Volume) or subject.backup_status.run.node_id or not is_counted(store, subject):
         return False
     own = subject.backup_status.run
-    runs = (each.backup_status.run for each in store.table(Volume).where(is_running) if _same_tenant(each, subject))
+    runs = (other.backup_status.run for other in store.table(Volume).where(is_running) if _same_tenant(other, subject))
     return any(
         run.node_id or (run.started_unix_ms, run.id) < (own.started_unix_ms, own.id)
         for run in runs

@@ -50,7 +50,7 @@ class Verifier:
 
     async def verify(self, all_data: bool = False) -> BackupVerification:
         """Raises ResticFailure or OSError where the repository cannot be reached or repaired."""
-        volumes = [each for each in self.store.table(Volume) if each.backup.target == self.target.meta.name]
+        volumes = [volume for volume in self.store.table(Volume) if volume.backup.target == self.target.meta.name]
         target = self.store.get(BackupTarget, self.target.meta.id) or self.target
         snapshots = await self.hosts.snapshots()  # second, so that it has the last backup of each
         try:
@@ -60,10 +60,10 @@ class Verifier:
             advice = f"give Fairway the present one: `fairway backup target create {self.target.meta.name} --replace`"
             await self._fail("password", f"it no longer opens the repository ({error}); {advice}")
         await self._check(all_data)
-        backups = [each for each in snapshots if each.kind != IMAGE]
+        backups = [snapshot for snapshot in snapshots if snapshot.kind != IMAGE]
         mark_foreign(backups, own_cluster(self.store))
-        own = [each for each in backups if not (each.foreign or each.incomplete)]
-        newest = {in_tenant(each.volume, each.tenant) or STATE_LABEL: each for each in own}
+        own = [backup for backup in backups if not (backup.foreign or backup.incomplete)]
+        newest = {in_tenant(backup.volume, backup.tenant) or STATE_LABEL: backup for backup in own}
         if not newest:
             await self._report("repository", "it has no backup of this cluster", failed=True)
         for subject, snapshot in sorted(newest.items()):
@@ -110,7 +110,7 @@ class Verifier:
         self.repaired, self.packs = True, await self.hosts.packs()
         snapshots = await self.hosts.snapshots()
         unreadable = await self.hosts.unreadable_snapshots()
-        damaged = await _damaged(self.hosts, [each for each in snapshots if each.id not in unreadable])
+        damaged = await _damaged(self.hosts, [snapshot for snapshot in snapshots if snapshot.id not in unreadable])
         if not (damaged or corrupt or unreadable):
             try:
                 await self.hosts.check("100%" if cause.ids else "")
@@ -120,24 +120,26 @@ class Verifier:
                 await self._report("repository", f"it was repaired, and no backup lacks data ({cause})")
                 return
         found.damaged, found.unrepaired = True, bool(corrupt or not (damaged or unreadable))
-        found.damaged_ids.extend(each.id[:ID_CHARACTERS] for each in damaged[-DAMAGED_MAX:])
-        spoilt = {*unreadable, *(each.id for each in snapshots if each.files_id in unreadable)}
-        found.damaged_ids.extend(each[:ID_CHARACTERS] for each in sorted(spoilt)[:DAMAGED_MAX])
+        found.damaged_ids.extend(backup.id[:ID_CHARACTERS] for backup in damaged[-DAMAGED_MAX:])
+        spoilt = {*unreadable, *(snapshot.id for snapshot in snapshots if snapshot.files_id in unreadable)}
+        found.damaged_ids.extend(snapshot_id[:ID_CHARACTERS] for snapshot_id in sorted(spoilt)[:DAMAGED_MAX])
         advice = f"repair it with restic, then run `fairway backup verify --from {name}`"
         if corrupt:
-            files = ", ".join(f"data/{each[:2]}/{each}" for each in corrupt[:SHOWN_MAX])
+            files = ", ".join(f"data/{file_id[:2]}/{file_id}" for file_id in corrupt[:SHOWN_MAX])
             advice = (
                 f"move {files} out of it, or upgrade restic to 0.17; then run `fairway backup verify --from {name}`"
             )
         elif unreadable:
-            files = ", ".join(f"snapshots/{each}" for each in unreadable[:SHOWN_MAX])
+            files = ", ".join(f"snapshots/{file_id}" for file_id in unreadable[:SHOWN_MAX])
             advice = f"move {files} out of it, then run `fairway backup verify --from {name}`"
         elif damaged:
             advice = "the next backups store the lost data again where the volumes still have them"
         await self._fail("repository", f"it is damaged ({cause}); {advice}")
-        for tenant, volume in sorted({(each.tenant, each.volume) for each in damaged}):
-            own = [each for each in snapshots if (each.tenant, each.volume) == (tenant, volume)]
-            ids = [each.id[:ID_CHARACTERS] for each in damaged if (each.tenant, each.volume) == (tenant, volume)]
+        for tenant, volume in sorted({(backup.tenant, backup.volume) for backup in damaged}):
+            own = [snapshot for snapshot in snapshots if (snapshot.tenant, snapshot.volume) == (tenant, volume)]
+            ids = [
+                backup.id[:ID_CHARACTERS] for backup in damaged if (backup.tenant, backup.volume) == (tenant, volume)
+            ]
             message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(own, ids)}"
             await self._fail(in_tenant(volume, tenant) or STATE_LABEL, message)
 
@@ -147,7 +149,9 @@ class Verifier:
         name = self.target.meta.name
         newest = backups[-1]
         tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
-        present = {(tenant_of(each), full_name(each)) for each in self.store.table(Volume) if not why_no_data(each)}
+        present = {
+            (tenant_of(volume), full_name(volume)) for volume in self.store.table(Volume) if not why_no_data(volume)
+        }
         is_whole = not newest.incomplete and newest.id[:ID_CHARACTERS] not in damaged_ids
         known = {*damaged_ids} <= {*self.target.verification.damaged_ids}
         if (is_whole and known) or (newest.volume and (newest.tenant, newest.volume) not in present):
@@ -163,8 +167,8 @@ class Verifier:
         try:
             if snapshot.kind == STATE:
                 await check_state(self.hosts, snapshot.id, self.password)
-            for each in filter(None, (snapshot.id, snapshot.files_id)) if self.found.unrepaired else ():
-                await self.hosts.dump(each, "/", ignore)  # only reading shows whether it needs the corrupt data
+            for snapshot_id in filter(None, (snapshot.id, snapshot.files_id)) if self.found.unrepaired else ():
+                await self.hosts.dump(snapshot_id, "/", ignore)  # only reading shows whether it needs the corrupt data
             if self.send is not None:
                 await self._report(subject, await _restore_sample(self.hosts, snapshot))
         except ResticFailure as error:
@@ -182,7 +186,7 @@ class Verifier:
         if good.target != self.target.meta.name:
             if isinstance(subject, BackupTarget) or subject.backup.cron:
                 await self._report(name, "it has a schedule, and no backup yet", failed=True)
-        elif not any(each.id.startswith(good.id) and not each.incomplete for each in snapshots):
+        elif not any(snapshot.id.startswith(good.id) and not snapshot.incomplete for snapshot in snapshots):
             await self._fail(name, f"its last backup, {good.id[:ID_CHARACTERS]}, is gone; back it up again")
         elif isinstance(subject, Volume) and status.HasField("before_shrinking"):
             await self._report(name, "; ".join(format_shrinking(subject, good)), failed=True)
@@ -190,7 +194,7 @@ class Verifier:
 
 async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:
     """Returns the snapshots that lack data, found by bisection."""
-    ids = [each for snapshot in snapshots for each in (snapshot.id, snapshot.files_id) if each]
+    ids = [snapshot_id for snapshot in snapshots for snapshot_id in (snapshot.id, snapshot.files_id) if snapshot_id]
     if not snapshots or (len(ids) <= IDS_AT_ONCE_MAX and await repository.are_whole(ids)):
         return []
     if len(snapshots) == 1:

@@ -26,13 +26,13 @@ class BackupContext:
     running: Callable[[], Sequence[TaskRunner]]
 
     def users(self) -> list[TaskRunner]:
-        found = (each for each in self.running() if uses(each.task, self.volume))
-        return sorted(found, key=lambda each: each.task.meta.id)
+        found = (user for user in self.running() if uses(user.task, self.volume))
+        return sorted(found, key=lambda user: user.task.meta.id)
 
     def hooked(self) -> list[TaskHooks]:
-        tasks = (each.task for each in self.users())
+        tasks = (user.task for user in self.users())
         hooks = self.job.hooks
-        return [(each.meta.id, hooks[each.service_id]) for each in tasks if each.service_id in hooks]
+        return [(task.meta.id, hooks[task.service_id]) for task in tasks if task.service_id in hooks]
 
     def excluded(self) -> list[str]:
         return sorted({pattern for hooks in self.job.hooks.values() for pattern in hooks.exclude})

@@ -29,9 +29,9 @@ class ControlAlerts:
                 if request.without_log_lines or (size_bytes := size_bytes + alert.ByteSize()) > DETAILED_BYTES_MAX:
                     reply.alerts[-1].ClearField("log_lines")
         reply.silences.extend(
-            each
-            for each in sorted(store.table(alerts.Silence), key=lambda each: each.ends_unix_ms)
-            if each.ends_unix_ms > now_unix_ms and (not request.app or each.app in ("", request.app))
+            silence
+            for silence in sorted(store.table(alerts.Silence), key=lambda silence: silence.ends_unix_ms)
+            if silence.ends_unix_ms > now_unix_ms and (not request.app or silence.app in ("", request.app))
         )
         return reply
 

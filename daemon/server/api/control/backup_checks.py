@@ -43,12 +43,12 @@ def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
     if request.volume:
         volumes = [*with_slots(store, find_volume(store, request.volume))]
     else:
-        volumes = [each for each in store.table(Volume) if not why_no_data(each)]
+        volumes = [volume for volume in store.table(Volume) if not why_no_data(volume)]
 
     def target_of(volume: Volume) -> str:
         return volume.backup_status.good.snapshot.target or volume.backup.target
 
-    if not (found := [each for each in volumes if target in ("", target_of(each))]):
+    if not (found := [volume for volume in volumes if target in ("", target_of(volume))]):
         raise Refused(f"no {'such ' * bool(request.volume)}volume is backed up to {target}", Kind.NOT_FOUND)
     return sorted(found, key=name_in_cluster)
 

@@ -82,7 +82,7 @@ class ControlDataBackups:
         if initialised:
             warnings.extend(targets.empty_warnings(unfiltered(call.store), target))
         warnings.extend(targets.same_repository_warnings(unfiltered(call.store), target))
-        granted = (each for each in unfiltered(call.store).table(Tenant) if each.meta.name in request.tenants)
+        granted = (tenant for tenant in unfiltered(call.store).table(Tenant) if tenant.meta.name in request.tenants)
         warnings.extend(sharing_warnings(target, granted))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
 
@@ -104,7 +104,7 @@ class ControlDataBackups:
     async def list_backup_targets(
         self, _request: messages.ListBackupTargetsRequest, call: Call
     ) -> messages.ListBackupTargetsReply:
-        found = sorted((await call.current_store()).table(BackupTarget), key=lambda each: each.meta.name)
+        found = sorted((await call.current_store()).table(BackupTarget), key=lambda target: target.meta.name)
         return messages.ListBackupTargetsReply(targets=map(without_secrets, found))
 
     async def remove_backup_target(
@@ -138,13 +138,13 @@ class ControlDataBackups:
         if not request.volume:
             check_action(call.access, [BackupTarget()])
             found = await self._snapshots(call, find_target(call.store, request.target))
-            states = [each for each in found if each.kind == STATE]
+            states = [backup for backup in found if backup.kind == STATE]
             annotate(states, find_target(call.store, request.target).status)
             mark_foreign(states, own_cluster(call.store))
             return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
         volume = _named(call, request.volume)
-        restored = (each.backup_status.restored for each in runs_plan.with_slots(call.store, volume))
-        last = max((each for each in restored if each.id), key=lambda each: each.started_unix_ms, default=None)
+        restored = (slot_volume.backup_status.restored for slot_volume in runs_plan.with_slots(call.store, volume))
+        last = max((run for run in restored if run.id), key=lambda run: run.started_unix_ms, default=None)
         snapshots, _ = await self._find(call, volume, request, {}, slots=True)
         return messages.ListBackupsReply(snapshots=snapshots, restored=last)
 
@@ -162,9 +162,11 @@ class ControlDataBackups:
             if isinstance(now, Volume):
                 return chosen_for_removal(_of_volume(call, found, now, ""), request.snapshots, now)
             own = [
-                each for each in found if each.kind in (STATE, IMAGE) and each.cluster_id == call.identity.cluster_id
+                backup
+                for backup in found
+                if backup.kind in (STATE, IMAGE) and backup.cluster_id == call.identity.cluster_id
             ]
-            own = [each for each in own if each.kind == STATE or each.damaged]
+            own = [backup for backup in own if backup.kind == STATE or backup.damaged]
             mark_foreign(own, own_cluster(store))
             return chosen_for_removal(own, request.snapshots, now)
 
@@ -203,10 +205,10 @@ class ControlDataBackups:
                     raise
                 reply.problems.append(refused.message)
         if not request.volume:  # a change affects an isolated tenant only if it names it
-            waiting = {tenant_of(each) for each in restore_plan.waiting_volumes(unfiltered(call.store))}
+            waiting = {tenant_of(volume) for volume in restore_plan.waiting_volumes(unfiltered(call.store))}
             reply.problems.extend(
-                f"volumes of tenant {each} wait too; run `fairway volume restore --all --tenant {each}`"
-                for each in sorted(waiting & call.access.hidden)
+                f"volumes of tenant {tenant} wait too; run `fairway volume restore --all --tenant {tenant}`"
+                for tenant in sorted(waiting & call.access.hidden)
             )
         return reply
 
@@ -234,11 +236,11 @@ class ControlDataBackups:
                     choice = "; --from asks one target alone" if names[1:] else ""
                     raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
                 found += answer
-            unique = sorted({each.id: each for each in found}.values(), key=lambda each: each.unix_ms)
+            unique = sorted({backup.id: backup for backup in found}.values(), key=lambda backup: backup.unix_ms)
             own = _of_volume(call, unique, volume, request.cluster, slots)
             inherited_id = volume.backup_status.inherited_id
             if not own and inherited_id and isinstance(request, messages.RestoreVolumeRequest):
-                return [each for each in unique if each.id.startswith(inherited_id)], names
+                return [backup for backup in unique if backup.id.startswith(inherited_id)], names
             return own, names
 
         searched = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
@@ -251,8 +253,8 @@ class ControlDataBackups:
         with target_errors(target.meta.name):
             async with self._listings.setdefault(target.meta.id, trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)):
                 found = await self._open(host_access(call.identity, target)).snapshots()
-        for each in found:
-            each.target = target.meta.name
+        for backup in found:
+            backup.target = target.meta.name
         mark_damaged(found, target)
         return found
 
@@ -267,7 +269,7 @@ async def _to_restore(call: Call, named: str) -> list[Volume]:
     while True:
         nodes = store.table(Node).by_id()
         volumes = [*runs_plan.with_slots(store, _named(call, named))] if named else waiting_volumes(store)
-        changing = any(is_undecided(each, nodes) or is_being_released(store, each) for each in volumes)
+        changing = any(is_undecided(volume, nodes) or is_being_released(store, volume) for volume in volumes)
         if trio.current_time() > until_s or not changing:
             return volumes
         await trio.sleep(WAIT_S)
@@ -289,7 +291,7 @@ def _named(call: Call, text: str) -> Volume:
 def _likely_targets(call: Call, volume: Volume, named: str) -> list[str]:
     """Returns the targets that may hold the newest backup. After a change of target, a restored state cannot tell."""
     own = _target_of(call, volume, named).meta.name
-    last = {each.backup_status.good.snapshot.target for each in runs_plan.with_slots(call.store, volume)}
+    last = {slot_volume.backup_status.good.snapshot.target for slot_volume in runs_plan.with_slots(call.store, volume)}
     return [own] if named else sorted({own} | last.intersection(usable_targets(call.store, tenant_of(volume))))
 
 
@@ -313,22 +315,22 @@ def _of_volume(
     tenant = tenant_of(volume)
     own_id = call.identity.cluster_id
 
-    def is_its(each: BackupSnapshot) -> bool:
-        stem, _, slot = each.volume.rpartition(".")
-        return each.tenant == tenant and (each.volume == name or (slots and stem == name and slot.isdecimal()))
+    def is_its(backup: BackupSnapshot) -> bool:
+        stem, _, slot = backup.volume.rpartition(".")
+        return backup.tenant == tenant and (backup.volume == name or (slots and stem == name and slot.isdecimal()))
 
-    found = [deepcopy(each) for each in snapshots if is_its(each)]
+    found = [deepcopy(snapshot) for snapshot in snapshots if is_its(snapshot)]
     mark_foreign(found, own_cluster(call.store))
-    for each in runs_plan.with_slots(call.store, volume):
-        annotate(found, each.backup_status)
-        mark_earlier(found, each, own_cluster(call.store))
-    own = [each for each in found if each.cluster_id == own_id]
+    for slot_volume in runs_plan.with_slots(call.store, volume):
+        annotate(found, slot_volume.backup_status)
+        mark_earlier(found, slot_volume, own_cluster(call.store))
+    own = [backup for backup in found if backup.cluster_id == own_id]
     if not call.access.rights.is_admin:
         if cluster:
             raise Refused("only an admin of the cluster may use the backups of another cluster", Kind.DENIED)
-        return [each for each in own if not (each.foreign or predates_tenant(call.store, tenant, each.unix_ms))]
+        return [backup for backup in own if not (backup.foreign or predates_tenant(call.store, tenant, backup.unix_ms))]
     if found and not own and not cluster:
-        others = names_text(sorted({f"{each.cluster_name} ({each.cluster_id})" for each in found}), "clusters")
+        others = names_text(sorted({f"{backup.cluster_name} ({backup.cluster_id})" for backup in found}), "clusters")
         raise Refused(f"the backups of volume {name} are of {others}; choose one with --cluster", Kind.NOT_FOUND)
     return of_cluster(found, cluster) if cluster else own
 
@@ -337,7 +339,7 @@ async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
     """Warns of hosts that cannot use a target. Asks the voters, which hold its secrets; for a folder, others too."""
     folder = is_folder(access.repository)
     request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
-    ready = (each for each in call.store.table(Node) if each.state == NODE_STATE_READY and (folder or each.voter))
+    ready = (node for node in call.store.table(Node) if node.state == NODE_STATE_READY and (folder or node.voter))
     unable: dict[str, list[str]] = {}
 
     async def ask(node: Node) -> None:
@@ -348,7 +350,7 @@ async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
             unable.setdefault(why or "no answer", []).append(node.meta.name)
 
     async with trio.open_nursery() as nursery:
-        for node in sorted(ready, key=lambda each: not each.voter)[:HOSTS_CHECKED_MAX]:
+        for node in sorted(ready, key=lambda node: not node.voter)[:HOSTS_CHECKED_MAX]:
             if node.meta.id != call.identity.node_id:
                 nursery.start_soon(ask, node)
     return [

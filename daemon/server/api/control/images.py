@@ -50,7 +50,9 @@ class ControlImageUpdates:
     async def check_images(self, request: CheckImagesRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
         services = [
-            each for each in store.table(objects.Service) if request.app in ("", each.app) and not each.removing
+            service
+            for service in store.table(objects.Service)
+            if request.app in ("", service.app) and not service.removing
         ]
         if request.app and not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
@@ -75,7 +77,7 @@ class ControlImages:
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
             return lambda draft: plan_arrival(
-                draft, importer, [NewImage(each, build=build) for each in images], node_id
+                draft, importer, [NewImage(image, build=build) for image in images], node_id
             )
 
         async def admit(images: Sequence[LoadedImage]) -> None:

@@ -80,8 +80,11 @@ class ControlMaintenance:
                     moved_count=forecast.moved_count,
                     interruptions=forecast.interruptions,
                     obstacles=[
-                        each.words
-                        for each in (*host_obstacles(node, spec, nodes, consensus, (), cut_off), *forecast.obstacles)
+                        obstacle.words
+                        for obstacle in (
+                            *host_obstacles(node, spec, nodes, consensus, (), cut_off),
+                            *forecast.obstacles,
+                        )
                     ],
                 )
             )

@@ -33,7 +33,7 @@ class ControlObjects:
 
     async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
         """Validates and stores an object, sealing its secret fields before the commit."""
-        given = [(field.name, each) for field, values in request.object.ListFields() for each in values]
+        given = [(field.name, stored) for field, values in request.object.ListFields() for stored in values]
         row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
         if row is None:
             raise Refused(f"one object is needed, of {_kind_names()}")
@@ -65,9 +65,9 @@ def plan_create(draft: Draft, row: Stored, made: Any) -> None:
     """Creates the object. Raises Refused (CONFLICT, EXHAUSTED)."""
     store = draft.store
     table: list[Any] = list(store.table(_kind(row).message))
-    if any(each.meta.name == made.meta.name for each in table):
+    if any(existing.meta.name == made.meta.name for existing in table):
         raise Refused(f"there is {with_article(row.word)} {made.meta.name} already; remove it first", Kind.CONFLICT)
-    if not _has_own_limit(made) and sum(not _has_own_limit(each) for each in table) >= OBJECTS_MAX:
+    if not _has_own_limit(made) and sum(not _has_own_limit(existing) for existing in table) >= OBJECTS_MAX:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
     if isinstance(made, Webhook):
         plan_webhook(draft, made)
@@ -91,7 +91,7 @@ def plan_create(draft: Draft, row: Stored, made: Any) -> None:
 def plan_remove(draft: Draft, row: Stored, name: str) -> None:
     """Deletes the object with this name or id. Raises Refused (NOT_FOUND)."""
     table: Iterable[Any] = draft.store.table(_kind(row).message)
-    found = [each for each in table if name in (each.meta.name, each.meta.id)]
+    found = [stored for stored in table if name in (stored.meta.name, stored.meta.id)]
     if len(found) > 1:
         raise Refused(f"there is a {row.word} {name!r} in several tenants; choose one with --tenant")
     if found:

@@ -62,7 +62,7 @@ class ControlOidc:
     async def list_providers(self, request: api.ListProvidersRequest, call: Call) -> api.ListProvidersReply:
         store = await call.current_store()
         providers = [plan.find_provider(store, request.name)] if request.name else store.table(OidcProvider)
-        views = [_view(call, each) for each in sorted(providers, key=lambda each: each.meta.name)]
+        views = [_view(call, provider) for provider in sorted(providers, key=lambda provider: provider.meta.name)]
         return api.ListProvidersReply(providers=views)
 
     async def remove_provider(self, request: api.RemoveOidcRequest, call: Call) -> api.RemoveOidcReply:

@@ -119,7 +119,7 @@ class ControlRegions:
         rights = call.access.rights
         cluster = cluster_of(store)
         reply = api.ListRegionsReply(name=cluster.region, cluster_id=cluster.meta.id, now_unix_ms=clock.unix_ms())
-        for region in sorted(store.table(Region), key=lambda each: each.meta.name):
+        for region in sorted(store.table(Region), key=lambda region: region.meta.name):
             reply.regions.append(without_secrets(region) if rights.has(Verb.VIEW) else _brief(region))
             if rights.is_admin and (account := store.get(Account, region.account_id)) is not None:
                 reply.grants[region.meta.name].CopyFrom(api.RegionGrants(grants=account.grants))

@@ -67,7 +67,7 @@ def _find_app(store: Store, name: str, command: str) -> objects.App:
         return find_app(store, name)
     except Refused as refused:
         if refused.kind is Kind.NOT_FOUND and any(
-            each.meta.name == name for each in caller_view(store).table(objects.Service)
+            service.meta.name == name for service in caller_view(store).table(objects.Service)
         ):
             raise Refused(
                 f"{name} is a service, not an app; run: fairway service {command} {name}", refused.kind
@@ -76,7 +76,7 @@ def _find_app(store: Store, name: str, command: str) -> objects.App:
 
 
 def urls_of(store: Store, app: objects.App) -> list[str]:
-    return [each.url for each in Urls(store).of(services_of(store, app).values())]
+    return [service_url.url for service_url in Urls(store).of(services_of(store, app).values())]
 
 
 def _is_taken_back(store: Store, app: objects.App, failed: int) -> bool:

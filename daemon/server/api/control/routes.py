@@ -66,11 +66,11 @@ class ControlRoutes:
                 reply.silent.append(node.meta.name)
                 return
             lines[:] = sorted(lines + timed)[-request.log_lines :]
-            for each in filter(None, map(names.flow, told.routes)):
-                if (total := sums.setdefault((each.service, each.route, each.caller), each)) is not each:
-                    total.requests_per_second += each.requests_per_second
-                    total.errors_per_second += each.errors_per_second
-                    for bound, count in each.within_ms.items():
+            for flow in filter(None, map(names.flow, told.routes)):
+                if (total := sums.setdefault((flow.service, flow.route, flow.caller), flow)) is not flow:
+                    total.requests_per_second += flow.requests_per_second
+                    total.errors_per_second += flow.errors_per_second
+                    for bound, count in flow.within_ms.items():
                         total.within_ms[bound] += count
 
         await ask_each(list(call.store.table(objects.Node)), ask)

@@ -31,17 +31,17 @@ class ControlServing:
             app = lookup.find_app(store, request.app)
             await advance_release(call, app.meta.id, admit)
             return CheckServingReply(verdict=verdict_on(call.store, app, request.release), revision=call.store.revision)
-        services = [each for each in lookup.find_services(store, "", request.app) if not each.removing]
+        services = [service for service in lookup.find_services(store, "", request.app) if not service.removing]
         if not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
-        services = [each for each in services if not each.stopped]
+        services = [service for service in services if not service.stopped]
         revision = store.revision
 
         def faults() -> list[PlannerFault]:
-            return [each for each in leading.faults.current(store).values() if concerns(store, each, services)]
+            return [fault for fault in leading.faults.current(store).values() if concerns(store, fault, services)]
 
         if any(map(needs_other_hosts, services)):
-            await _wait(lambda: not any(why_without_primary(store, each) for each in services))
+            await _wait(lambda: not any(why_without_primary(store, service) for service in services))
             await _wait(lambda: not awaits_own_certificate(store, services))
             revision = store.revision
             await _wait(lambda: leading.sessions.ask_to_confirm(revision))

@@ -52,7 +52,7 @@ class ControlTaskAccess:
         running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
         task = lookup.running_task(store, request.target) if not running else running[0]
         if len(running) > 1:
-            names = ", ".join(sorted(f"{each.app}/{each.meta.name}" for each in running[:10]))
+            names = ", ".join(sorted(f"{task.app}/{task.meta.name}" for task in running[:10]))
             raise Refused(
                 f"{request.target} has {len(running)} running tasks ({names}): name one of them, or stop the service "
                 f"with `fairway service stop {task.app}/{task.service}`"

@@ -36,7 +36,7 @@ class ControlTrash:
         store = await call.current_store()
         entries = visible_entries(store, call.access.rights.is_admin)
         return ListTrashReply(
-            entries=[describe(store, each) for each in entries if request.app in ("", each.volume.app)]
+            entries=[describe(store, entry) for entry in entries if request.app in ("", entry.volume.app)]
         )
 
     async def restore_trash(self, request: RestoreTrashRequest, call: Call) -> RestoredVolumes:
@@ -45,9 +45,11 @@ class ControlTrash:
         is_admin = call.access.rights.is_admin
         await _wait_removed(call, request.ids)
         entries = find_entries(call.store, request.ids, is_admin)
-        if unused := [each.volume.meta.id for each in entries if not has_held_data(each.volume)]:
+        if unused := [entry.volume.meta.id for entry in entries if not has_held_data(entry.volume)]:
             await call.commit(lambda draft: store_unused(draft, find_entries(draft.store, request.ids, is_admin)))
-            await _wait(lambda: all(has_held_data(call.store.get(Volume, each) or Volume()) for each in unused))
+            await _wait(
+                lambda: all(has_held_data(call.store.get(Volume, volume_id) or Volume()) for volume_id in unused)
+            )
         return await call.commit(lambda draft: plan_restore_entries(draft, request, is_admin, partial(_reseal, call)))
 
     async def remove_trash(self, request: RemoveTrashRequest, call: Call) -> RemoveTrashReply:
@@ -59,7 +61,7 @@ class ControlTrash:
         from daemon.workloads.trash.rename_plan import plan_rename
 
         app = request.old_name.partition("/")[0]
-        await _wait(lambda: not any(each.removing and each.app == app for each in call.store.table(Service)))
+        await _wait(lambda: not any(service.removing and service.app == app for service in call.store.table(Service)))
         await wait_released(call, request.old_name)
         return await call.commit(lambda draft: plan_rename(draft, request, partial(_reseal, call)))
 
@@ -72,14 +74,14 @@ def _reseal(call: Call, file: TaskFile, name: str) -> TaskFile:
 async def _wait_removed(call: Call, ids: Sequence[str]) -> None:
     """Waits until all data of these removals have reached the trash. Raises Refused."""
     store = await call.current_store()
-    removals = {each.partition("-")[0] for each in ids}
+    removals = {entry_id.partition("-")[0] for entry_id in ids}
 
     def is_done() -> bool:
-        going = (each for each in store.table(Volume).by("removing", True) if not in_trash(each))
-        apps = ((each.meta.tenant, each.meta.name) for each in store.table(App) if removal_of(each) in removals)
+        going = (volume for volume in store.table(Volume).by("removing", True) if not in_trash(volume))
+        apps = ((app.meta.tenant, app.meta.name) for app in store.table(App) if removal_of(app) in removals)
         services = (service for app in apps for service in store.table(Service).by("app", app))
-        is_pending = any(each.trash.id and each.trash.id.partition("-")[0] in removals for each in going)
-        return not is_pending and not any(each.removing for each in services)
+        is_pending = any(volume.trash.id and volume.trash.id.partition("-")[0] in removals for volume in going)
+        return not is_pending and not any(service.removing for service in services)
 
     if not await _wait(is_done):
         raise Refused("the tasks that use these data are still stopping; try again", Kind.NOT_POSSIBLE)

@@ -184,7 +184,9 @@ def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[ob
         target = f"{request.app}/{request.service}" if request.app else request.service
         tasks = lookup.find_tasks(store, target)
         ids = {task.service_id for task in tasks}
-        return [each for each in store.table(objects.Service) if each.meta.id in ids], {task.meta.id for task in tasks}
+        return [service for service in store.table(objects.Service) if service.meta.id in ids], {
+            task.meta.id for task in tasks
+        }
 
 
 def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: int) -> control.NodeView:

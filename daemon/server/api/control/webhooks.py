@@ -39,14 +39,14 @@ class ControlWebhooks:
 
 def _chosen(call: Call, names: list[str]) -> list[Webhook]:
     """Returns the webhooks to test. Heartbeat ones must be named, as a request reports all is well. Raises Refused."""
-    known = sorted(call.store.table(Webhook), key=lambda each: (each.meta.name, each.meta.tenant))
+    known = sorted(call.store.table(Webhook), key=lambda webhook: (webhook.meta.name, webhook.meta.tenant))
     for name in names:
-        if not any(name in (each.meta.name, each.meta.id) for each in known):
+        if not any(name in (webhook.meta.name, webhook.meta.id) for webhook in known):
             raise Refused(f"there is no webhook {name!r}; `fairway webhook ls` lists them", Kind.NOT_FOUND)
     if names:
-        return [each for each in known if each.meta.name in names or each.meta.id in names]
-    own = [each for each in known if gets_alerts(each) and (call.access.rights.is_admin or each.confined)]
-    own = [each for each in own if not each.confined or tenant_of(each) == call.tenant]
+        return [webhook for webhook in known if webhook.meta.name in names or webhook.meta.id in names]
+    own = [webhook for webhook in known if gets_alerts(webhook) and (call.access.rights.is_admin or webhook.confined)]
+    own = [webhook for webhook in own if not webhook.confined or tenant_of(webhook) == call.tenant]
     if not own:
         raise Refused(
             "no webhook gets alerts; add one, as in `fairway webhook create team --type slack --url URL`",

@@ -16,7 +16,9 @@ class EventsApi:
         if self._archive is None:
             raise Refused("this host is not a voter", Kind.NOT_POSSIBLE)
         reply = ReadEventsReply()
-        if found := await self._archive.newest_of([(each.after, each.until) for each in request.wanted]):
+        if found := await self._archive.newest_of(
+            [(revision_range.after, revision_range.until) for revision_range in request.wanted]
+        ):
             (reply.covered.after, reply.covered.until), events = found
             for (_, position), event in events:
                 reply.events.add(position=position, event=event)

@@ -16,4 +16,4 @@ class HostRoutesApi:
 
     async def read_host_routes(self, _request: ReadHostRoutesRequest, _caller: Caller) -> ReadHostRoutesReply:
         networks = await trio.to_thread.run_sync(self._system.networks)
-        return ReadHostRoutesReply(routes=[HostRoute(cidr=each.cidr, device=each.device) for each in networks])
+        return ReadHostRoutesReply(routes=[HostRoute(cidr=network.cidr, device=network.device) for network in networks])

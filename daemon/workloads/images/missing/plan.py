@@ -56,8 +56,8 @@ def _lacks_image(service: objects.Service) -> bool:
 
 def settings_version(store: Store, tenant: str) -> frozenset[tuple[str, int]]:
     """Returns a value that changes whenever a pull that was refused to the tenant might succeed."""
-    metas = [each.meta for each in store.table(objects.Registry) if each.meta.tenant in ("", tenant)]
-    metas += [each.meta for each in store.table(objects.Tenant) if each.meta.name == tenant]
+    metas = [registry.meta for registry in store.table(objects.Registry) if registry.meta.tenant in ("", tenant)]
+    metas += [candidate.meta for candidate in store.table(objects.Tenant) if candidate.meta.name == tenant]
     return frozenset((meta.id, meta.version) for meta in metas)
 
 
