@@ -49,7 +49,7 @@ def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]
         found.append((max(_foreign_seconds(pids()) - before, 0.0) / capacity, number, result))
         if sum(share < FOREIGN_SHARE_CALM for share, _, _ in found) >= rounds:
             break
-    kept = sorted(found, key=lambda one: one[:2])[:rounds]
+    kept = sorted(found, key=lambda item: item[:2])[:rounds]
     return [result for _, _, result in kept], kept[len(kept) // 2][0]
 
 

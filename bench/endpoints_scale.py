@@ -35,7 +35,7 @@ def items() -> list[HostItem]:
         host_pool="10.64.0.0/11", vip_pool="10.120.0.0/16", dns_domain="fairway.internal"
     )
     cluster = objects.Cluster(meta=objects.Meta(id="c"), network=settings)
-    made = [HostItem(key="cluster/c", cluster=cluster)]
+    items = [HostItem(key="cluster/c", cluster=cluster)]
     for number in (1, 2, 3):
         network = objects.NodeNetwork(
             block=f"10.{63 + number}.0.0/16",
@@ -45,11 +45,11 @@ def items() -> list[HostItem]:
         )
         meta = objects.Meta(id=f"n{number}", name=f"host-{number}")
         node = objects.Node(meta=meta, address=f"198.51.100.{number}", network=network)
-        made.append(HostItem(key=f"node/n{number}", node=node))
+        items.append(HostItem(key=f"node/n{number}", node=node))
     for number in range(SERVICES):
         meta = objects.Meta(id=f"net{number}", name="default", tenant="default")
         network_item = objects.Network(meta=meta, app=f"app{number}", ordinal=number + 1)
-        made.append(HostItem(key=f"network/net{number}", network=network_item))
+        items.append(HostItem(key=f"network/net{number}", network=network_item))
         published = 20_000 + number if number % 10 == 0 else 0
         frontend = objects.Frontend(
             service_id=f"s{number}",
@@ -60,14 +60,14 @@ def items() -> list[HostItem]:
             ports=[objects.PortSpec(protocol="tcp", target=80, published=published)],
             networks=[f"net{number}"],
         )
-        made.append(HostItem(key=f"frontend/s{number}", frontend=frontend))
-        made += [endpoint(number, backend) for backend in range(BACKENDS)]
-    return made
+        items.append(HostItem(key=f"frontend/s{number}", frontend=frontend))
+        items += [endpoint(number, backend) for backend in range(BACKENDS)]
+    return items
 
 
 def endpoint(service: int, backend: int, ready: bool = True) -> HostItem:
     at = service * BACKENDS + backend
-    made = objects.Endpoint(
+    endpoint = objects.Endpoint(
         task_id=f"t{service}-{backend}",
         task_name=f"web.{backend + 1}",
         service_id=f"s{service}",
@@ -76,7 +76,7 @@ def endpoint(service: int, backend: int, ready: bool = True) -> HostItem:
         ready=ready,
         networks=[f"net{service}"],
     )
-    return HostItem(key=f"endpoint/t{service}-{backend}", endpoint=made)
+    return HostItem(key=f"endpoint/t{service}-{backend}", endpoint=endpoint)
 
 
 class Host:

@@ -58,8 +58,8 @@ def measure(_sides: Sequence[str]) -> Report:
                     before = source.blob_bytes()
                     seconds[name].append(side())
                     read[name].append((source.blob_bytes() - before) / 1e6)
-                    told = f"{seconds[name][-1]:.2f} s, {read[name][-1]:.0f} MB out of the registry"
-                    print(f"run {run + 1} of {RUNS}: {name}: {told}", file=sys.stderr, flush=True)
+                    summary = f"{seconds[name][-1]:.2f} s, {read[name][-1]:.0f} MB out of the registry"
+                    print(f"run {run + 1} of {RUNS}: {name}: {summary}", file=sys.stderr, flush=True)
     finally:
         lab.down()
         shutil.rmtree(folder)

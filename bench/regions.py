@@ -99,8 +99,8 @@ class _Regions:
 
     def address(self, name: str) -> str:
         look = f"until nslookup -type=a {name}.fairway.internal; do sleep 1; done"
-        said = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", look)
-        return said.rpartition("Address:")[2].strip()
+        output = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", look)
+        return output.rpartition("Address:")[2].strip()
 
 
 def _connect(namespace: Path, address: str, port: int) -> http.client.HTTPConnection:

@@ -63,11 +63,11 @@ class DescriptorStore:
         files = list(self._files.values())
         return [sys.executable, "-SE", __file__, ",".join(map(str, files)), *command], files, environment
 
-    def _take(self, said: dict[str, str], files: list[int]) -> None:
-        name = said.get("FDNAME", "")
-        if "FDSTOREREMOVE" in said and name in self._files:
+    def _take(self, fields: dict[str, str], files: list[int]) -> None:
+        name = fields.get("FDNAME", "")
+        if "FDSTOREREMOVE" in fields and name in self._files:
             os.close(self._files.pop(name))
-        if "FDSTORE" in said and files and name not in self._files:
+        if "FDSTORE" in fields and files and name not in self._files:
             self._files[name] = files.pop()
         for file in files:
             os.close(file)

@@ -37,20 +37,20 @@ class Signer:
 def signer(key: Path, *, create: bool) -> Iterator[Signer]:
     """Yields a signer for the OpenPGP secret key in `key`. Raises ValueError at once if it cannot sign."""
     with tempfile.TemporaryDirectory(prefix="gpg-") as home:
-        made = Signer(Path(home))
+        new_signer = Signer(Path(home))
         try:
             if create:
-                made.gpg("--quick-generate-key", "Fairway releases", "ed25519", "sign", "never")
-                secret = made.gpg("--export-secret-keys")
+                new_signer.gpg("--quick-generate-key", "Fairway releases", "ed25519", "sign", "never")
+                secret = new_signer.gpg("--export-secret-keys")
                 key.parent.mkdir(parents=True, exist_ok=True)
                 with os.fdopen(os.open(key, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                     file.write(secret)
             try:
-                made.gpg("--import", key)
-                made.sign(Path(os.devnull), made.home / "trial")
+                new_signer.gpg("--import", key)
+                new_signer.sign(Path(os.devnull), new_signer.home / "trial")
             except subprocess.CalledProcessError:
                 raise ValueError(f"{key} is not an OpenPGP secret key that signs without a passphrase") from None
-            yield made
+            yield new_signer
         finally:
             run("gpgconf", "--homedir", home, "--kill", "all")
 

@@ -36,10 +36,10 @@ def main() -> None:
             apt_repository.signer(key, create=create) as signer,
             tempfile.TemporaryDirectory(prefix="fairway-release-") as work,
         ):
-            made = _build(Path(work), arguments, signer)
+            artifacts = _build(Path(work), arguments, signer)
     except (OSError, ValueError, subprocess.SubprocessError) as error:
         sys.exit(f"./run release: {error}")
-    sys.stdout.writelines(f"{path}\n" for path in made)
+    sys.stdout.writelines(f"{path}\n" for path in artifacts)
 
 
 def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Signer) -> list[Path]:

@@ -44,10 +44,10 @@ class _PendingChanges:
 class Handover:
     """Queues results for the main thread, which must create it. Only `ship` runs in the Raft thread."""
 
-    def __init__(self, store: Store, changes_max: int, told: Callable[[], None]) -> None:
+    def __init__(self, store: Store, changes_max: int, notify: Callable[[], None]) -> None:
         self._store = store
         self._changes_max = changes_max
-        self._told = told
+        self._told = notify
         self._token = trio.lowlevel.current_trio_token()
         self._lock = threading.Lock()
         self._parcel: _PendingChanges | None = None

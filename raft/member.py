@@ -339,9 +339,9 @@ def _served(ticket: Ticket) -> TransactionResult | None:
 
 
 class _RoleChanges:
-    def __init__(self, status: Callable[[], RaftStatus], told: trio.lowlevel.ParkingLot) -> None:
+    def __init__(self, status: Callable[[], RaftStatus], waiters: trio.lowlevel.ParkingLot) -> None:
         self._status = status
-        self._told = told
+        self._told = waiters
         self._shown: tuple[object, ...] | None = None
 
     def __aiter__(self) -> _RoleChanges:

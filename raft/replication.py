@@ -154,13 +154,13 @@ class Replication:
         """Returns the members that should be sent entries now."""
         algorithm = self._algorithm
         last = self._journal.last_index
-        lacking = [member for member in self._members if algorithm.next_index(member) <= last]
-        if not lacking:
-            return lacking
+        behind = [member for member in self._members if algorithm.next_index(member) <= last]
+        if not behind:
+            return behind
         spare = list(filter(algorithm.is_connected, self._voters))[(len(self._voters) + 1) // 2 :]
         return [
             member
-            for member in filter(algorithm.is_connected, lacking)
+            for member in filter(algorithm.is_connected, behind)
             if member not in spare or algorithm.next_index(member) <= self._for_all
         ]
 

@@ -260,10 +260,10 @@ def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: 
                 _settle_completion(app.services[other], services[other], at[name]["depends_on"][other], other)
 
 
-def _settle_completion(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath, name: str) -> None:
+def _settle_completion(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath, name: str) -> None:
     if spec.restart.condition != objects.RestartPolicy.CONDITION_ANY:
         return
-    if said.get("restart") or (said.get("deploy") or {}).get("restart_policy"):
+    if given.get("restart") or (given.get("deploy") or {}).get("restart_policy"):
         at.refuse(
             f'waits for {name!r} to complete, but that restarts whenever it ends; give it restart: "no" or on-failure'
         )

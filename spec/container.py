@@ -175,7 +175,7 @@ class Ulimits(Custom):
         super().__init__(_ulimits, _check_ulimits, schema=schema)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, lambda one: f"{one.name}={one.soft}:{one.hard}")
+        return set_changes(label, old, new, lambda ulimit: f"{ulimit.name}={ulimit.soft}:{ulimit.hard}")
 
 
 def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
@@ -250,7 +250,7 @@ def _check_devices(value: Any, at: KeyPath) -> None:
 
 class DevicePaths(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, lambda one: f"{one.source} at {one.target}") or [
+        return set_changes(label, old, new, lambda device: f"{device.source} at {device.target}") or [
             f"{label} permissions changed"
         ]
 

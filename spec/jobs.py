@@ -143,17 +143,17 @@ KIND = (
 )
 
 
-def settle_job(spec: Any, said: Any, at: KeyPath) -> None:
+def settle_job(spec: Any, given: Any, at: KeyPath) -> None:
     """Applies a job's restart defaults: failed tasks are retried JOB_TRIES_MAX times unless the file overrides it."""
     if spec.kind not in JOBS:
         return
-    policy = entries(entries(said.get("deploy"), at).get("restart_policy"), at)
+    policy = entries(entries(given.get("deploy"), at).get("restart_policy"), at)
     if spec.restart.condition == objects.RestartPolicy.CONDITION_ANY:
         again = "would run successful jobs again"
         if policy.get("condition"):
             at["deploy"]["restart_policy"]["condition"].refuse(f"{again}; use on-failure or none")
-        elif said.get("restart"):
+        elif given.get("restart"):
             at["restart"].refuse(f'{again}; use on-failure or "no"')
         spec.restart.condition = objects.RestartPolicy.CONDITION_ON_FAILURE
-    if not spec.restart.max_attempts and "max_attempts" not in policy and not said.get("restart"):
+    if not spec.restart.max_attempts and "max_attempts" not in policy and not given.get("restart"):
         spec.restart.max_attempts = JOB_TRIES_MAX

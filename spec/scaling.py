@@ -151,15 +151,15 @@ def _check_autoscale(context: Any, at: KeyPath) -> None:
         at["memory"].refuse("is a share of what deploy.resources reserves or limits: set memory there")
 
 
-def settle_replicas(spec: Any, said: bool, at: KeyPath) -> None:
+def settle_replicas(spec: Any, is_given: bool, at: KeyPath) -> None:
     """Checks an autoscaled service's replica count against its bounds.
 
-    If the file gives no count (`said` is false), sets it to 0, which makes the cluster keep the current one.
+    If the file gives no count (`is_given` is false), sets it to 0, which makes the cluster keep the current one.
     """
     if not spec.HasField("autoscale") or spec.kind != objects.SERVICE_KIND_REPLICATED:
         return
     scale = spec.autoscale
-    if not said:
+    if not is_given:
         spec.replicas = 0
     elif not scale.replicas_min <= spec.replicas <= scale.replicas_max:
         bounds = f"{scale.replicas_min} to {scale.replicas_max}"

@@ -163,11 +163,11 @@ def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
             spec.ports.remove(port)
 
 
-def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_quota(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath) -> None:
     """Converts `cpu_quota`, the CPU time per period, to a CPU limit."""
-    if str(said.get("cpu_quota")) == "-1":  # no limit
+    if str(given.get("cpu_quota")) == "-1":  # no limit
         return
-    if "cpu_quota" not in said:
+    if "cpu_quota" not in given:
         if spec.container.shares.cpu_period_us and not spec.resources.cpu_limit_millis:
             at["cpu_period"].refuse("has no effect without a limit; add cpus or cpu_quota")
         return
@@ -175,7 +175,7 @@ def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPat
         at["cpu_quota"].refuse("cannot be combined with cpus")
         return
     try:
-        quota_us = MICROSECONDS.parse(said["cpu_quota"])
+        quota_us = MICROSECONDS.parse(given["cpu_quota"])
     except ValueError as error:
         at["cpu_quota"].refuse(str(error))
         return
@@ -183,12 +183,12 @@ def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPat
     spec.resources.cpu_limit_millis = max(1, quota_us * 1000 // period_us)
 
 
-def _settle_swap(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_swap(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath) -> None:
     """Derives the swap limit from `memswap_limit`, which is memory plus swap, as in Docker. 0 means unset."""
     at = at["memswap_limit"]
     limit_bytes = spec.resources.memory_limit_bytes
     try:
-        text = text_of(said.get("memswap_limit")).strip()
+        text = text_of(given.get("memswap_limit")).strip()
         total_bytes = -1 if text == "-1" else values.size_bytes(text or "0")
     except ValueError as error:
         at.refuse(str(error))

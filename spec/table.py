@@ -80,20 +80,20 @@ class Table:
             if given:
                 self._fill(field, given, message, at)
 
-    def _fill(self, field: Field, said: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
+    def _fill(self, field: Field, given: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
         """Reads one field. If it is given under several aliases, their values must agree."""
         *path, name = field.target.split(".")
         for part in path:
             message = getattr(message, part)
         first_key = ""
         previous = None
-        for key, value in said:
+        for key, value in given:
             place = at.below(key.split("."))
             try:
                 field.kind.fill(value, message, name, place)
             except ValueError as error:
                 place.refuse(str(error))
-            current = value_of(message, name) if len(said) > 1 else None
+            current = value_of(message, name) if len(given) > 1 else None
             if first_key and current != previous:
                 place.refuse(f"differs from {first_key}; remove one of them")
             first_key = first_key or key

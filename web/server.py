@@ -57,8 +57,10 @@ class Gateway:
         """
         own = self._site.origin(request.header("host").lower())
         origin = request.header("origin").lower()
-        said = request.header("sec-fetch-site")  # still right where a proxy in front has dropped the port from Host
-        foreign = said not in ("none", "same-origin") if said else origin not in ("", own)
+        fetch_site = request.header(
+            "sec-fetch-site"
+        )  # still right where a proxy in front has dropped the port from Host
+        foreign = fetch_site not in ("none", "same-origin") if fetch_site else origin not in ("", own)
         is_link = request.method == "GET" and request.header("sec-fetch-mode") == "navigate"
         if foreign and not is_link:
             raise denied("requests from other sites are not allowed")

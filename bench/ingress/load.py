@@ -73,12 +73,12 @@ def figures(name: str, way: LoadTarget, seconds: float, cores: str) -> dict[str,
     """Runs the load, and returns its figures. Raises LabError if a request fails, since fast errors would look good."""
     with tempfile.NamedTemporaryFile("r") as log:
         before = user_and_kernel_seconds(way.pids)
-        said = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
+        output = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
         after = user_and_kernel_seconds(way.pids)
         times_ms = sorted(int(line.split()[2]) / 1000 for line in log)
-    rate = re.search(r"(?s)([\d.]+) req/s.* 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx", said)
+    rate = re.search(r"(?s)([\d.]+) req/s.* 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx", output)
     if not rate or not times_ms:
-        raise LabError(f"requests through {name} failed: {said}")
+        raise LabError(f"requests through {name} failed: {output}")
     found = {f"p{rank}": times_ms[len(times_ms) * rank // 100] for rank in (50, 99)}
     user, kernel = ((end - start) / len(times_ms) * 1e6 for start, end in zip(before, after, strict=True))
     return found | {"rate": float(rate[1]), "user": user, "kernel": kernel, "memory": pss_mb(way.pids)}
@@ -95,14 +95,14 @@ def profile(way: LoadTarget, seconds: float, cores: str, file: Path) -> str:
     record = ["perf", "record", "-NB", "-e", "cpu-clock", "-o", str(data), "-p", ",".join(map(str, way.pids))]
     try:
         output_of([*record, "--", *way.load(seconds, cores)], "perf record")
-        said = output_of(["perf", "report", "-i", str(data), "--stdio", "-qn", "--sort", "dso,symbol"], "perf report")
+        output = output_of(["perf", "report", "-i", str(data), "--stdio", "-qn", "--sort", "dso,symbol"], "perf report")
     except LabError as error:
         return f"none; {error}"
     finally:
         data.unlink(missing_ok=True)
-    file.write_text(re.sub(r" {2,}", "  ", said))
+    file.write_text(re.sub(r" {2,}", "  ", output))
     samples: Counter[str] = Counter()
-    for count, binary in re.findall(r"% +(\d+) +(\S+)", said):
+    for count, binary in re.findall(r"% +(\d+) +(\S+)", output):
         samples[binary] += int(count)
     shares = ", ".join(f"{part} {count / samples.total():.0%}" for part, count in samples.most_common(3))
     return f"{shares} ({samples.total()} samples)"

@@ -38,10 +38,10 @@ def upload_rates(client: Path, host: Path, runs: int, folder: Path) -> dict[str,
     with _slow_link(client, host):
         for _ in range(runs):
             for version, rates in found.items():
-                said = output_of([*curl, f"--http{version}", f"https://{SECURE_NAME}{UPLOAD_PATH}"], "curl").split()
-                if said[:2] != [version, str(UPLOAD_BYTES)]:
-                    raise LabError(f"the upload with HTTP/{version} gave {' '.join(said)}")
-                rates.append(float(said[2]) / 1e6)
+                output = output_of([*curl, f"--http{version}", f"https://{SECURE_NAME}{UPLOAD_PATH}"], "curl").split()
+                if output[:2] != [version, str(UPLOAD_BYTES)]:
+                    raise LabError(f"the upload with HTTP/{version} gave {' '.join(output)}")
+                rates.append(float(output[2]) / 1e6)
     return found
 
 

@@ -61,7 +61,7 @@ class EtcdMembers:
     def _launch(self, name: str) -> None:
         client = f"http://127.0.0.1:{self._client_ports[name]}"
         peer = f"http://127.0.0.1:{self._peer_ports[name]}"
-        everybody = ",".join(f"{one}=http://127.0.0.1:{self._peer_ports[one]}" for one in NAMES)
+        everybody = ",".join(f"{name}=http://127.0.0.1:{self._peer_ports[name]}" for name in NAMES)
         settings = {
             "name": name,
             "data-dir": str(self._folder / name),

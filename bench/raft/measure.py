@@ -66,24 +66,24 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
         for make in makers:
             members.append(make(FOLDER))
             stack.enter_context(members[-1])
-        for one in members:
-            _idle(one, found[one.name])
+        for member in members:
+            _idle(member, found[member.name])
         disturbed = {load: _alternate(members, found, *load, rounds) for load in loads}
         for _ in range(FAILOVERS):
-            for one in members:
-                found[one.name].failover_seconds.append(one.failover_seconds())
-                _say(one.name, f"{found[one.name].failover_seconds[-1]:.2f} s from the leader's end to a write")
-                if isinstance(one, FairwayMembers):
-                    before, after = one.term_after_burning(BURN_SECONDS)
-                    found[one.name].elections.append(after - before)
+            for member in members:
+                found[member.name].failover_seconds.append(member.failover_seconds())
+                _say(member.name, f"{found[member.name].failover_seconds[-1]:.2f} s from the leader's end to a write")
+                if isinstance(member, FairwayMembers):
+                    before, after = member.term_after_burning(BURN_SECONDS)
+                    found[member.name].elections.append(after - before)
         if not brief:
             for _ in range(FAILOVERS):
                 time.sleep(SETTLE_SECONDS)
-                for one in members:
-                    found[one.name].frozen_seconds.append(one.failover_seconds(signal.SIGSTOP))
+                for member in members:
+                    found[member.name].frozen_seconds.append(member.failover_seconds(signal.SIGSTOP))
     for make in makers:
-        with make(FOLDER) as one:  # new members: the loads have left more objects on the faster side
-            _full(one, found[one.name])
+        with make(FOLDER) as member:  # new members: the loads have left more objects on the faster side
+            _full(member, found[member.name])
     if "fairway" in sides:
         with GrpcSide() as lab:
             grpc_single += [lab.write_singly(64, WINDOW_SECONDS) for _ in range(rounds)]
@@ -109,9 +109,9 @@ def _alternate(
     """Alternates one load between the sides, keeps the calmest rounds, and returns other processes' CPU share."""
 
     def one_round() -> list[Load]:
-        return [_load(one, what, clients) for one in members]
+        return [_load(member, what, clients) for member in members]
 
-    rounds, share = calmest(count, lambda: [pid for one in members for pid in one.pids()], one_round)
+    rounds, share = calmest(count, lambda: [pid for member in members for pid in member.pids()], one_round)
     for position, one in enumerate(members):
         found[one.name].loads[what, clients] = [loads[position] for loads in rounds]
     return share

@@ -128,13 +128,13 @@ class Process:
         stored = objects.JoinToken(meta=objects.Meta(id=identifier), secret_sha256=self._value)
         await self.member.propose(TransactionBuilder().put(stored).build(f"r-{identifier}", "bench", 1))
 
-    async def _repeat(self, one: Callable[[], Any], clients: int, seconds: float) -> dict[str, Any]:
+    async def _repeat(self, operation: Callable[[], Any], clients: int, seconds: float) -> dict[str, Any]:
         measurement = Measurement(seconds)
 
         async def client() -> None:
             while measurement.goes_on():
                 began = time.perf_counter()
-                await one()
+                await operation()
                 measurement.took(time.perf_counter() - began)
 
         async with trio.open_nursery() as nursery:

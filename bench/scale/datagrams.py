@@ -78,19 +78,19 @@ class Datagrams:
 
 def _listen(port: int, take: Callable[[bytes, bytes, Peer], None]) -> socket.socket:
     """Binds a UDP port, and passes each datagram to `take` with its destination address and its sender."""
-    made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    made.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-    made.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
-    made.bind(("", port))
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+    sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
+    sock.bind(("", port))
 
     def read() -> None:
         with contextlib.suppress(OSError):
             for _ in range(_DATAGRAMS_A_WAKE_MAX):
-                data, ancillary, _, peer = made.recvmsg(2048, 64)
+                data, ancillary, _, peer = sock.recvmsg(2048, 64)
                 take(data, ancillary[0][2][8:12], peer)
 
-    asyncio.get_running_loop().add_reader(made, read)
-    return made
+    asyncio.get_running_loop().add_reader(sock, read)
+    return sock
 
 
 def _send(by: socket.socket, data: bytes, own: bytes, peer: Peer) -> None:

@@ -45,15 +45,15 @@ def node(number: int) -> HostItem:
         tunnel_mac="02:00:00:00:" + number.to_bytes(2).hex(":"),
     )
     meta = objects.Meta(id=f"n{number}", name=f"host-{number}")
-    made = objects.Node(meta=meta, address=str(_UNDERLAY[number + 1]), network=network, api_port=7443, join_port=7445)
-    return HostItem(key=f"node/n{number}", node=made)
+    node = objects.Node(meta=meta, address=str(_UNDERLAY[number + 1]), network=network, api_port=7443, join_port=7445)
+    return HostItem(key=f"node/n{number}", node=node)
 
 
 def endpoint(number: int, hosts: int, ready: bool = True, again: bool = False) -> HostItem:
     """Returns a task's endpoint or, with `again`, that of its replacement."""
     host = number % hosts
     service = number // REPLICAS
-    made = objects.Endpoint(
+    endpoint = objects.Endpoint(
         task_id=f"t{number}-{again:d}",
         task_name=f"s{service}.{number % REPLICAS + 1}",
         service_id=f"s{service}",
@@ -62,12 +62,12 @@ def endpoint(number: int, hosts: int, ready: bool = True, again: bool = False) -
         ready=ready,
         networks=[f"net{service // SERVICES_PER_APP}"],
     )
-    return HostItem(key=f"endpoint/{made.task_id}", endpoint=made)
+    return HostItem(key=f"endpoint/{endpoint.task_id}", endpoint=endpoint)
 
 
 def frontend(number: int) -> HostItem:
     app = number // SERVICES_PER_APP
-    made = objects.Frontend(
+    frontend = objects.Frontend(
         service_id=f"s{number}",
         service=f"s{number}",
         app=f"app{app}",
@@ -76,7 +76,7 @@ def frontend(number: int) -> HostItem:
         ports=[objects.PortSpec(protocol="tcp", target=80, published=20_000 + number if number % 10 == 0 else 0)],
         networks=[f"net{app}"],
     )
-    return HostItem(key=f"frontend/s{number}", frontend=made)
+    return HostItem(key=f"frontend/s{number}", frontend=frontend)
 
 
 def items(hosts: int) -> Iterator[HostItem]:

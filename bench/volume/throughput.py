@@ -72,7 +72,11 @@ def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], h
             _fio(runner, "--rw=write --bs=1m --end_fsync=1")
         for workload in workloads:
             yield from _compare(runners, workload)
-        if problems := [e["problems"] for e in json.loads(side.fairway("volume", "ls", "-o", "json")) if e["problems"]]:
+        if problems := [
+            volume["problems"]
+            for volume in json.loads(side.fairway("volume", "ls", "-o", "json"))
+            if volume["problems"]
+        ]:
             raise LabError(f"the figures do not count, since a volume has problems: {problems}")
 
 

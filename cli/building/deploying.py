@@ -83,12 +83,12 @@ def provide_images(
         how = "deploy with --build" if when is BuildPolicy.NEVER else f"there is no builder here: {builders.INSTALL}"
         image = needs.images[needs.foreign[0]]
         raise CommandFailed(operation, f"the cluster has the image {image} only from other sources than these; {how}")
-    lacking = needs.forced if when is BuildPolicy.ALWAYS else [name for name in wanted if name in own]
+    missing = needs.forced if when is BuildPolicy.ALWAYS else [name for name in wanted if name in own]
     if when is BuildPolicy.NEVER:
-        for image in sorted({needs.images[name] for name in lacking}):
+        for image in sorted({needs.images[name] for name in missing}):
             output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
-    elif lacking:
-        what = f"{', '.join(lacking)} must be built, and there is no builder here"
+    elif missing:
+        what = f"{', '.join(missing)} must be built, and there is no builder here"
         raise CommandFailed(operation, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
     return frozenset(local)
 

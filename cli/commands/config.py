@@ -140,7 +140,15 @@ def _explained(model: Model, form: str) -> str:
 
     found = explained(model)
     if form == "json":
-        lines = [{"file": e.place.file, "line": e.place.line, "key": e.key, "meaning": e.meaning} for e in found]
+        lines = [
+            {
+                "file": explanation.place.file,
+                "line": explanation.place.line,
+                "key": explanation.key,
+                "meaning": explanation.meaning,
+            }
+            for explanation in found
+        ]
         return json.dumps(lines, indent=2, ensure_ascii=False) + "\n"
     rows = [(f"{variable.place.file}:{variable.place.line}", variable.key, variable.meaning) for variable in found]
     return "\n".join(table(("LINE", "KEY", "ON A CLUSTER"), rows)) + "\n"

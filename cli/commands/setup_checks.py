@@ -74,5 +74,5 @@ def node_differences(node: objects_pb2.Node, role: str | None, labels: Mapping[s
     if role and ROLES[role] != node.role:
         remedy = f"`fairway host promote {name}` changes that" if role == "voter" else "remove it and add it again"
         yield f"{name} is not a {role}; {remedy}"
-    if lacking := [f"{key}={value}" for key, value in sorted(labels.items()) if node.meta.labels.get(key) != value]:
-        yield f"{name} keeps its labels; to set these, run `fairway host label {name} {' '.join(lacking)}`"
+    if missing := [f"{key}={value}" for key, value in sorted(labels.items()) if node.meta.labels.get(key) != value]:
+        yield f"{name} keeps its labels; to set these, run `fairway host label {name} {' '.join(missing)}`"

@@ -61,17 +61,17 @@ class Loader:
     # Keyed by file and id(variables). The value holds a reference to the variables so that their id is not reused.
     _bases: dict[tuple[str, int], tuple[Node | None, Mapping[str, str]]] = field(default_factory=dict)
 
-    def file(self, path: str, name: str, said: Node | None = None, said_path: Path = ()) -> File | None:
+    def file(self, path: str, name: str, source: Node | None = None, said_path: Path = ()) -> File | None:
         """Parses and caches the file at an absolute path. Reports an error and returns None if that fails.
 
-        `said` is the node that refers to the file. Without it, an OSError is raised instead of reported.
+        `source` is the node that refers to the file. Without it, an OSError is raised instead of reported.
         """
         if path not in self._files:
             if len(self._files) >= FILES_MAX:
                 self.findings.refuse(Place(name, 0), (), f"the project is made of more than {FILES_MAX} files")
                 return None
             self._files[path] = None
-            if said is not None and not self.findings.may_read(path, said.place, said_path):
+            if source is not None and not self.findings.may_read(path, source.place, said_path):
                 return None
             try:
                 text = encodings.read_text(FilePath(path), FILE_BYTES_MAX)
@@ -81,12 +81,12 @@ class Loader:
             except yaml_tree.YamlRefused as error:
                 self.findings.refuse(error.place, (), str(error))
             except OSError as error:
-                if said is None:
+                if source is None:
                     raise
                 reason = (
                     "does not exist" if isinstance(error, FileNotFoundError) else f"cannot be read: {error.strerror}"
                 )
-                self.findings.refuse(said.place, said_path, f"names the file {path}, which {reason}")
+                self.findings.refuse(source.place, said_path, f"names the file {path}, which {reason}")
         return self._files[path]
 
     @property
@@ -335,17 +335,18 @@ def read_variables(
     name: str,
     above: Mapping[str, str],
     below: Mapping[str, str],
-    said: tuple[Node, Path] | None = None,
+    source: tuple[Node, Path] | None = None,
 ) -> dict[str, str]:
     """Returns an env file's variables, and reports errors to `findings`.
 
-    `said` is the node that refers to the file, with its key path. Without it, an OSError is raised instead of reported.
+    `source` is the node that refers to the file, with its key path. Without it, an OSError is raised instead of
+    reported.
     """
 
     def unset(variable: str, line: int) -> None:
         findings.warn_of_unset(variable, Place(name, line))
 
-    if said is not None and not findings.may_read(path, said[0].place, said[1]):
+    if source is not None and not findings.may_read(path, source[0].place, source[1]):
         return {}
     try:
         found = env_file.read(FilePath(path), above, below, unset)
@@ -353,9 +354,9 @@ def read_variables(
         findings.refuse(Place(name, error.line), (), str(error))
         return {}
     except OSError as error:
-        if said is None:
+        if source is None:
             raise
-        findings.refuse(said[0].place, said[1], f"names the file {path}, which {_reason(error)}")
+        findings.refuse(source[0].place, source[1], f"names the file {path}, which {_reason(error)}")
         return {}
     findings.env_files.append(name)
     findings.count(env_file.size_of(found), Place(name, 0))

@@ -51,7 +51,10 @@ class Host:
     def read(cls, docker: Docker) -> Host:
         listed = docker.get("/containers/json", all="true", filters=f'{{"label": ["{PROJECT}"]}}') or []
         containers = [found for summary in listed if (found := docker.get(f"/containers/{summary['Id']}/json"))]
-        images = {image: docker.get(f"/images/{image}/json") or {} for image in {one["Image"] for one in containers}}
+        images = {
+            image: docker.get(f"/images/{image}/json") or {}
+            for image in {container["Image"] for container in containers}
+        }
         return cls(
             docker.get("/info")["Name"],
             containers,
@@ -190,7 +193,7 @@ class _Reading:
             pid=settings.get("PidMode"),
             userns_mode=settings.get("UsernsMode"),
             logging=logging(app, key, settings.get("LogConfig")),
-            devices=[f"{one['PathOnHost']}:{one['PathInContainer']}" for one in settings.get("Devices") or ()],
+            devices=[f"{device['PathOnHost']}:{device['PathInContainer']}" for device in settings.get("Devices") or ()],
         )
         for device in settings.get("Devices") or ():
             mounts.allow(app, f"device {shlex.quote(device['PathOnHost'])} --app {app.name}/{key}")

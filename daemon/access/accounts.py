@@ -362,9 +362,11 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context add-admin`")
     others = (account for account in store.table(Account) if account not in (before, *old_secrets))
-    made = [other for other in others if is_by(other, actor_of(account))]
+    created = [other for other in others if is_by(other, actor_of(account))]
     if usable := [
-        account.meta.name for account in made if state_of(account, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
+        account.meta.name
+        for account in created
+        if state_of(account, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
     ]:
         names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")

@@ -54,16 +54,16 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
     for before, after in services:
         known = before if isinstance(before, objects.Service) else None
         if known is None or _what_runs(known) != _what_runs(after):
-            lacking = _missing_permissions(store, after, apps[after.app])
+            missing = _missing_permissions(store, after, apps[after.app])
             _refuse(
-                rights, f"change what {after.app}/{after.meta.name} runs", [*lacking, *_addresses(store, known, after)]
+                rights, f"change what {after.app}/{after.meta.name} runs", [*missing, *_addresses(store, known, after)]
             )
     for change in changes:
         if isinstance(volume := change.after, objects.Volume) and _begins_load(change.before, volume):
             for service, _ in users_of(Draft(store, 0, str), volume):
                 if has_dump(service.spec.backup):
-                    lacking = _missing_permissions(store, service, deployed_specs(store, _asker(service)))
-                    _refuse(rights, f"load a dump into {service.app}/{service.meta.name}", lacking)
+                    missing = _missing_permissions(store, service, deployed_specs(store, _asker(service)))
+                    _refuse(rights, f"load a dump into {service.app}/{service.meta.name}", missing)
 
 
 def _begins_load(before: object, after: objects.Volume) -> bool:
@@ -90,8 +90,8 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
         powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
     node = store.get(objects.Node, task.node_id) or objects.Node()
     permissions = permissions_of(store)
-    lacking = [(ask, who) for ask, who in powers if denied_on_node(node, [ask], who, permissions)]
-    _refuse(rights, f"enter {task.app}/{task.meta.name}", lacking)
+    missing = [(ask, who) for ask, who in powers if denied_on_node(node, [ask], who, permissions)]
+    _refuse(rights, f"enter {task.app}/{task.meta.name}", missing)
 
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
@@ -194,12 +194,12 @@ def _addresses(store: Store, before: objects.Service | None, after: objects.Serv
     return [(ask, asker) for ask in denied_on_node(objects.Node(), asked, asker, permissions_of(store))]
 
 
-def _refuse(rights: Rights, what: str, lacking: Sequence[Requirement]) -> None:
-    if lacking:
+def _refuse(rights: Rights, what: str, missing: Sequence[Requirement]) -> None:
+    if missing:
         lines = [
             f"{rights.actor} may not {what}, since that would let them:",
-            *dict.fromkeys(f"  {ask.description}" for ask, _ in lacking),
+            *dict.fromkeys(f"  {ask.description}" for ask, _ in missing),
             "an admin who trusts them with this runs:",
-            *dict.fromkeys(f"  {ask.command(asker)}" for ask, asker in lacking),
+            *dict.fromkeys(f"  {ask.command(asker)}" for ask, asker in missing),
         ]
         raise Refused("\n".join(lines), Kind.DENIED)

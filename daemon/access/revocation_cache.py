@@ -83,11 +83,11 @@ class RevocationCache:
     async def _return_missing(self, peers: Peers, leader: Leader | None) -> bool:
         if not self._view.complete:
             return True
-        told = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
+        reported = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
         missing = [
             revocation
             for revocation in self._known.values()
-            if revocation.meta.id not in told and not _has_expired(revocation)
+            if revocation.meta.id not in reported and not _has_expired(revocation)
         ]
         for start in range(0, len(missing), RETURNED_AT_ONCE_MAX):
             if leader is None:

@@ -119,5 +119,5 @@ def _revocation(account: Account, key: bytes, bans: bool) -> Revocation:
 
 
 def _proof(revocation: Revocation, key: bytes) -> bytes:
-    said = [revocation.meta.id, revocation.meta.name, revocation.banned.issuer, revocation.banned.subject]
-    return hmac.digest(key, json.dumps(said).encode(), hashlib.sha256)[:_PROOF_BYTES]
+    signed_fields = [revocation.meta.id, revocation.meta.name, revocation.banned.issuer, revocation.banned.subject]
+    return hmac.digest(key, json.dumps(signed_fields).encode(), hashlib.sha256)[:_PROOF_BYTES]

@@ -101,8 +101,8 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
 def actor_in_call(account: Account, peer: PeerIdentity) -> str:
     """Returns `actor_of(account)`, or "region/eu:user/anna" if a region calls on somebody's behalf."""
     behalf = _on_behalf(account, peer)
-    told = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
-    return actor_of(account) + told
+    suffix = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
+    return actor_of(account) + suffix
 
 
 def behalf_of(actor: str, grants: Sequence[Grant]) -> OnBehalf:

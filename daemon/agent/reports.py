@@ -205,14 +205,14 @@ class Reports:
         self._conditions_unsent = True
         self._has_unsent.set()
 
-    def encryption(self, report: EncryptionReport, lacking: str) -> None:
-        """Notes this host's WireGuard keys. A `lacking` message names a missing feature, which blocks new tasks."""
+    def encryption(self, report: EncryptionReport, missing: str) -> None:
+        """Notes this host's WireGuard keys. `missing` names a missing feature, which blocks new tasks."""
         if report != self._encryption:
             self._encryption = report
             self._encryption_unsent = True
             self._has_unsent.set()
-        if lacking != self._lacking:
-            self._lacking = lacking
+        if missing != self._lacking:
+            self._lacking = missing
             self._description_unsent = True
             self._has_unsent.set()
 

@@ -127,8 +127,8 @@ def _server(parts: Parts, port: int) -> MetricsServer:
         return parts.voter.store if parts.voter is not None and parts.voter.has_vote else None
 
     scrapers = Scrapers(parts.identity, parts.revocations, store, parts.peers, voters)
-    told = MetricsPort(number=port, open_to_tasks=parts.config.metrics.open_to_tasks)
-    opened = partial(parts.reports.metrics_port, told)
+    port_setting = MetricsPort(number=port, open_to_tasks=parts.config.metrics.open_to_tasks)
+    opened = partial(parts.reports.metrics_port, port_setting)
     return MetricsServer(
         parts.identity, parts.machine.sockets, scrapers.admit, pages(parts.metrics, parts.voter, parts.reports), opened
     )

@@ -141,9 +141,9 @@ class Registry:
         self, name: str, help: str, labels: Sequence[str] = (), buckets: Sequence[float] = LATENCY_BUCKETS_SECONDS
     ) -> Histogram:
         self._claim(name)
-        made = Histogram(name, help, labels, buckets)
-        self._collectors.append(lambda: (made.family(),))
-        return made
+        histogram = Histogram(name, help, labels, buckets)
+        self._collectors.append(lambda: (histogram.family(),))
+        return histogram
 
     def collect(self, collector: Collector) -> None:
         """Registers a collector that is called at each scrape, for values that are kept elsewhere."""
@@ -179,10 +179,10 @@ class Registry:
             if samples or sees_all:
                 yield from _lines(metric_family, samples)
 
-    def _metric(self, made: Metric) -> Metric:
-        self._claim(made.name)
-        self._collectors.append(lambda: (made.family(),))
-        return made
+    def _metric(self, metric: Metric) -> Metric:
+        self._claim(metric.name)
+        self._collectors.append(lambda: (metric.family(),))
+        return metric
 
     def _claim(self, name: str) -> None:
         if name in self._names:

@@ -184,9 +184,9 @@ class AddressSearch:
                 return
             answered.append(address)
             if not self._connected():
-                told = ((voter.address, voter.api_port) for voter in reply.voters[:VOTERS_MAX])
+                voter_addresses = ((voter.address, voter.api_port) for voter in reply.voters[:VOTERS_MAX])
                 known = {own, *((voter.address, voter.api_port) for voter in self._voters())}
-                self._hear(heard for heard in told if heard not in known and not _problem(heard))
+                self._hear(heard for heard in voter_addresses if heard not in known and not _problem(heard))
 
         await ask_each((address for address in dict.fromkeys(addresses) if address != own), tell)
         return answered

@@ -241,8 +241,8 @@ class PortLease:
 def port_of_lease(name: str) -> PortLease:
     """Parses a `PortLease.name`."""
     _, protocol, number, *rest = name.split("/")
-    said = dict(zip(rest[::2], rest[1::2], strict=True))
-    return PortLease((protocol, int(number), said.get("at", "")), said.get("host", ""))
+    fields = dict(zip(rest[::2], rest[1::2], strict=True))
+    return PortLease((protocol, int(number), fields.get("at", "")), fields.get("host", ""))
 
 
 def task_address_count(node: objects.Node) -> int:

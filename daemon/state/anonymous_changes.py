@@ -106,7 +106,10 @@ def _if_renamed(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> It
 
 def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[str]:
     is_smaller = after.removing or after.spec.replicas < before.spec.replicas
-    old, new = ({(e.kind, e.source, e.target) for e in service.spec.container.mounts} for service in (before, after))
+    old, new = (
+        {(mount.kind, mount.source, mount.target) for mount in service.spec.container.mounts}
+        for service in (before, after)
+    )
     may_lose = (is_smaller or old != new) and not is_job(before.spec)
     if may_lose and any(task.status.keeps_data and wanted(task) for task in draft.tasks_of(before.meta.id)):
         yield "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts"

@@ -86,14 +86,14 @@ def _reach_ms(policy: BackupPolicy) -> float:
     return policy.keep.last * (moments[-1] - moments[1]) / (len(moments) - 2) if len(moments) > 2 else 0
 
 
-def has_shrunk(made: BackupSnapshot, before: BackupSnapshot) -> bool:
+def has_shrunk(snapshot: BackupSnapshot, before: BackupSnapshot) -> bool:
     """Returns whether a backup is much smaller than the one before. A dump is not compared with files."""
-    if made.series != before.series or (made.kind == DUMP) != (before.kind == DUMP):
+    if snapshot.series != before.series or (snapshot.kind == DUMP) != (before.kind == DUMP):
         return False
     sizes = (
-        (_dump_bytes(made), _dump_bytes(before), SHRUNK_BYTES_MIN),
-        (made.bytes - _dump_bytes(made), before.bytes - _dump_bytes(before), SHRUNK_BYTES_MIN),
-        (made.files, before.files, SHRUNK_FILES_MIN),
+        (_dump_bytes(snapshot), _dump_bytes(before), SHRUNK_BYTES_MIN),
+        (snapshot.bytes - _dump_bytes(snapshot), before.bytes - _dump_bytes(before), SHRUNK_BYTES_MIN),
+        (snapshot.files, before.files, SHRUNK_FILES_MIN),
     )
     return any(then >= least and now * SHRUNK_FACTOR < then for now, then, least in sizes)
 

@@ -120,12 +120,12 @@ def needs_attention(status: BackupStatus) -> bool:
     return bool(status.failure or status.owed_since_unix_ms or waits or doubtful)
 
 
-def format_shrinking(volume: Volume, made: BackupSnapshot) -> tuple[str, str]:
+def format_shrinking(volume: Volume, backup: BackupSnapshot) -> tuple[str, str]:
     """Returns the message and the advice for a backup that has shrunk."""
     before = volume.backup_status.before_shrinking
     name = full_name(volume)
     return (
-        f"backup {made.id[:ID_CHARACTERS]} has only {format_size(made)}, and the one of {utc_text(before.unix_ms)} "
+        f"backup {backup.id[:ID_CHARACTERS]} has only {format_size(backup)}, and the one of {utc_text(before.unix_ms)} "
         f"had {format_size(before)}",
         f"no backup is removed meanwhile. If data were lost, run `fairway volume restore {name} --backup "
         f"{before.id[:ID_CHARACTERS]}`; if not, run `fairway volume backup {name} --accept-size`",
@@ -219,8 +219,8 @@ def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:
     if status.last.HasField("restore") and status.last.result.error and not status.HasField("run"):
         yield f"The restore of {utc_text(status.last.started_unix_ms)} failed: {status.last.result.error}."
     if status.HasField("good"):
-        made = status.good.snapshot
-        age = duration_text(max(now_unix_ms - made.unix_ms, 1000) // 1000 * 1000)
-        yield f"Last backup: {age} ago to {made.target} ({KIND_LABELS.get(made.kind, made.kind)})."
+        snapshot = status.good.snapshot
+        age = duration_text(max(now_unix_ms - snapshot.unix_ms, 1000) // 1000 * 1000)
+        yield f"Last backup: {age} ago to {snapshot.target} ({KIND_LABELS.get(snapshot.kind, snapshot.kind)})."
     elif volume.HasField("backup") and volume.node_id:
         yield f"It has not been backed up to {volume.backup.target} since it was created."

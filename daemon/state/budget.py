@@ -155,9 +155,9 @@ def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.
     service = draft.get(objects.Service, task.service_id)
     if service is None or service.removing or service.stopped:
         return ""
-    for one, sharer in ((service, task), *sharers_of(draft, task)):
-        if (has_budget(one.spec) or one.spec.HasField("stateful")) and (
-            why := refusal(one, draft.tasks_of(one.meta.id), nodes, sharer)
+    for sharer_service, sharer in ((service, task), *sharers_of(draft, task)):
+        if (has_budget(sharer_service.spec) or sharer_service.spec.HasField("stateful")) and (
+            why := refusal(sharer_service, draft.tasks_of(sharer_service.meta.id), nodes, sharer)
         ):
             return why
     return ""

@@ -54,7 +54,10 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
         if callers := admitted(policies, networks, target, region, port):
             entry.ports.add(
                 number=port,
-                callers=[objects.PolicySelector(tenant=e.tenant, app=e.app, service=e.service) for e in callers],
+                callers=[
+                    objects.PolicySelector(tenant=caller.tenant, app=caller.app, service=caller.service)
+                    for caller in callers
+                ],
                 takes_requests=port == frontend.http.port,
                 takes_streams=takes_streams(frontend, port),
             )

@@ -116,18 +116,18 @@ class Group:
         draft = self._draft
         name = self.home.meta.name if self.home is not None else "a removed host"
         for volume in map(draft.edit, self.volumes):
-            told = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name)
+            failover = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name)
             pool = ""
             if (copy := copy_on(volume, target.meta.id)) is not None:
                 pool = copy.pool
                 if self.holders or not copy.current:
-                    told.loss_ms = max((volume.claim.heard_unix_ms or draft.now_unix_ms) - copy.taken_unix_ms, 0)
-                    told.unseen_ms = volume.claim.lease_ms if self.holders else 0
-                told.kept_as = self._set_aside(volume) if self.home is not None else ""
+                    failover.loss_ms = max((volume.claim.heard_unix_ms or draft.now_unix_ms) - copy.taken_unix_ms, 0)
+                    failover.unseen_ms = volume.claim.lease_ms if self.holders else 0
+                failover.kept_as = self._set_aside(volume) if self.home is not None else ""
             for other in volume.copies:
                 other.current = False
             grant(volume, target, pool)
-            volume.failover.CopyFrom(told)
+            volume.failover.CopyFrom(failover)
         for task in map(draft.edit, self.holders):
             task.fenced = True
             if not ended(task):

@@ -106,7 +106,7 @@ class Story:
             urls += [f"http://{lab.address(other)}:8080/" for other in lab.hosts()]
             command = [sys.executable, "-I", str(_HERE / "reach.py"), *urls]
             results: list[dict[str, Any]] = json.loads(lab.run_in(host, command).stdout)
-            cells = [f"{'ok' if one['ok'] else 'FAILED'} {one['ms']:.0f} ms" for one in results]
+            cells = [f"{'ok' if result['ok'] else 'FAILED'} {result['ms']:.0f} ms" for result in results]
             rows.append([host, *cells[:3], ", ".join(cells[3:])])
             for url, one in zip(urls, results, strict=True):
                 if not one["ok"]:

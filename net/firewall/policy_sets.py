@@ -75,8 +75,8 @@ class PolicyElements:
             if wanted != self._selectors:
                 self._selectors = wanted
                 touched |= self._known(index)
-            made = {} if rebuild else self._chains
-            self._chains = {group: made.get(group) or nft_chains(group, families) for group in in_use}
+            old_chains = {} if rebuild else self._chains
+            self._chains = {group: old_chains.get(group) or nft_chains(group, families) for group in in_use}
         self._step(touched, index, steps, others=groups_changed)
 
     @property
@@ -113,7 +113,7 @@ class PolicyElements:
                 if group.direction == direction
             }
             steps.fixed_set(f"{direction}_groups", of_direction)
-        chains = {name: chain for made in self._chains.values() for name, chain in made.items()}
+        chains = {name: chain for chains in self._chains.values() for name, chain in chains.items()}
         for name, chain in chains.items():
             steps.chain(name, chain)
         steps.elements(removed, added)

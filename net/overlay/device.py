@@ -137,11 +137,11 @@ class OverlayDevice:
         local = desired.local
         self.underlay_bytes = self.underlay_mtu_bytes(desired)
         self.mtu_bytes = mtu_bytes(config.mtu_bytes, self.underlay_bytes - overhead_bytes(desired), local.address)
-        lacking = ipv6_support.lacking(desired, self.mtu_bytes)
-        if lacking and lacking != self.ipv6_lacking:
-            log.warning("%s", lacking)
-        self.ipv6_lacking = lacking
-        self.ipv6_prefix = "" if lacking else config.ipv6_prefix
+        missing = ipv6_support.lacking(desired, self.mtu_bytes)
+        if missing and missing != self.ipv6_lacking:
+            log.warning("%s", missing)
+        self.ipv6_lacking = missing
+        self.ipv6_prefix = "" if missing else config.ipv6_prefix
         settings = _settings()
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         found: list[str] = []

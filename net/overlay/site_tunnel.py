@@ -97,7 +97,7 @@ class SiteTunnel:
     def _mend(self, desired: DesiredTunnel) -> tuple[Implementation, Observed]:
         self._netlink.execute(routes.new_route(guard_route(desired.address)))
         try:
-            link, observed, implementation, made = self._links.ensure(self._name)
+            link, observed, implementation, was_created = self._links.ensure(self._name)
         except OSError as error:
             raise NetworkError(f"make WireGuard device {self._name}: {error}") from error
         # The device has clamped the key (RFC 7748, section 5), which changes its first and last byte.
@@ -107,7 +107,7 @@ class SiteTunnel:
             implementation.set_identity(self._name, desired.private_key, SITE_PORT)
         underlay_bytes = mtu_bytes_at(self._netlink, desired.underlay_address)
         self._links.mend(link, desired.address, device_mtu_bytes(underlay_bytes, desired.address))
-        if made:
+        if was_created:
             implementation.came_up(self._name, SITE_PORT)
         for route in site_routes(desired.address, link.number):
             self._netlink.execute(routes.new_route(route))

@@ -114,8 +114,8 @@ class WireGuard:
 
     def _mend(self, device: Device, mtu_bytes: int) -> tuple[_AppliedState, list[str]]:
         repairs = []
-        link, observed, implementation, made = self._links.ensure(device.name)
-        if made:
+        link, observed, implementation, was_created = self._links.ensure(device.name)
+        if was_created:
             self._known.pop(device.name, None)
             repairs.append("it was missing")
         private_key = self._keys.private(device.epoch)

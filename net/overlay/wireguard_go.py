@@ -102,9 +102,9 @@ class UserSpace:
 
     def make(self, name: str) -> None:
         """Starts the device's process and waits until it answers. Raises NetworkError."""
-        lacking = self.lacking()
-        if lacking:
-            raise NetworkError(f"make WireGuard device {name}: {lacking}")
+        missing = self.lacking()
+        if missing:
+            raise NetworkError(f"make WireGuard device {name}: {missing}")
         self.remove(name)
         process = subprocess.Popen(
             [PROGRAM, "--foreground", name],

@@ -107,9 +107,9 @@ class WireGuardLinks:
                 raise
         else:
             return self._in_kernel
-        lacking = self._user_space.lacking()
-        if lacking:
-            raise NetworkError(f"this kernel has no WireGuard, and {lacking}")
+        missing = self._user_space.lacking()
+        if missing:
+            raise NetworkError(f"this kernel has no WireGuard, and {missing}")
         self._user_space.make(name)
         return self._user_space
 

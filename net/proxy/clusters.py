@@ -91,11 +91,11 @@ def single_use_name(cluster: str) -> str:
     return f"{cluster}/once"
 
 
-def _add_single_use(parts: Parts, made: Json) -> None:
-    name = single_use_name(made["name"])
-    options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
+def _add_single_use(parts: Parts, config: Json) -> None:
+    name = single_use_name(config["name"])
+    options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
     once = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
-    parts.clusters[name] = made | {
+    parts.clusters[name] = config | {
         "name": name,
         "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options | {"common_http_protocol_options": once}},
         "upstream_bind_config": {"socket_options": [_FORGET_AT_CLOSE]},
@@ -240,7 +240,7 @@ def _outliers(http: Http) -> Json:
 def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     ready = sorted(
         (endpoint for endpoint in parts.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
-        key=lambda e: e.address,
+        key=lambda endpoint: endpoint.address,
     )
     groups: dict[bool, list[Json]] = {}
     for task, weight in zip(ready, weights(target, ready), strict=True):

@@ -49,8 +49,10 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
     }
     more: Json = {"filter_chain_matcher": chosen_by("DestinationIPInput", by_address), "tcp_keepalive": KEEPALIVE}
     addresses = parts.both_families(parts.desired.tunnel_address)
-    made = listener(CROSSINGS, addresses, CROSSING_PORT, chains, listener_filters=[ORIGINAL_DESTINATION], **more)
-    return [made], [routes.route_configuration(CROSSINGS, hosts, vhost_header=syntax.TARGET)] if hosts else []
+    new_listener = listener(
+        CROSSINGS, addresses, CROSSING_PORT, chains, listener_filters=[ORIGINAL_DESTINATION], **more
+    )
+    return [new_listener], [routes.route_configuration(CROSSINGS, hosts, vhost_header=syntax.TARGET)] if hosts else []
 
 
 def _next(kind: str, cases: Json) -> Json:

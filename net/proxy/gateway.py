@@ -44,8 +44,10 @@ def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
     if not chains:
         return [], []
     more: Json = {"listener_filters_timeout": HANDSHAKE_TIME_MAX, "tcp_keepalive": KEEPALIVE}
-    made = listener(GATEWAY, parts.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **more)
-    return [made], [routes.route_configuration(GATEWAY, list(hosts.values()), vhost_header=syntax.TARGET)]
+    new_listener = listener(
+        GATEWAY, parts.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **more
+    )
+    return [new_listener], [routes.route_configuration(GATEWAY, list(hosts.values()), vhost_header=syntax.TARGET)]
 
 
 def _by_server_name(offer: Offer) -> dict[str, list[Selector]]:
@@ -93,6 +95,6 @@ def _served(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -
 
 def _secured(chain: Json, name: str, context: Json, alpn: Sequence[str]) -> Json:
     fresh = {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
-    made = tls_for(name, context | {"alpn_protocols": [HTTP2]}, require_client_certificate=True, **fresh)
-    made["filter_chain_match"] |= syntax.some(application_protocols=list(alpn))
-    return chain | made
+    tls = tls_for(name, context | {"alpn_protocols": [HTTP2]}, require_client_certificate=True, **fresh)
+    tls["filter_chain_match"] |= syntax.some(application_protocols=list(alpn))
+    return chain | tls

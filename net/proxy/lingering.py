@@ -61,5 +61,7 @@ def pause_listeners(parts: Parts) -> list[Json]:
         http_filters=[wait, http_filter("router.v3.Router")],
     )
     address = syntax.pipe(parts.settings.folder / SOCKET)
-    made = typed("config.listener.v3.Listener", name=PAUSE, address=address, filter_chains=[{"filters": [manager]}])
-    return [made] if PAUSE in parts.clusters else []
+    new_listener = typed(
+        "config.listener.v3.Listener", name=PAUSE, address=address, filter_chains=[{"filters": [manager]}]
+    )
+    return [new_listener] if PAUSE in parts.clusters else []

@@ -51,7 +51,7 @@ def read_counts(envoy: Envoy) -> dict[Flow, Counts]:
             flow, _, what = stat["name"].removeprefix(_PREFIX).rpartition(".upstream_rq_")
             counts = found.setdefault(tuple(flow.split("|")), Counts())
             if "buckets" in stat:
-                counts.within_ms = {int(one["upper_bound"]): int(one["cumulative"]) for one in stat["buckets"]}
+                counts.within_ms = {int(bucket["upper_bound"]): int(bucket["cumulative"]) for bucket in stat["buckets"]}
             else:
                 counts.by_class[what] = stat["value"]
     return found

@@ -77,20 +77,20 @@ def static_bootstraps(wanted: Configuration) -> list[Json]:
     return [own, *others]
 
 
-def _without_repeats(made: Json) -> Json:
+def _without_repeats(resource: Json) -> Json:
     """Strips repeated filters, which Envoy is slow to load, so that later chains keep only their match and key.
 
     A QUIC chain needs filters, so it is dropped instead. The TLS listener has the same match and key.
     """
     seen: set[int] = set()
     chains = []
-    for chain in made["filter_chains"]:
+    for chain in resource["filter_chains"]:
         if "filters" not in chain or id(chain["filters"]) not in seen:
             seen.add(id(chain.get("filters")))
             chains.append(chain)
-        elif "udp_listener_config" not in made:
+        elif "udp_listener_config" not in resource:
             chains.append(chain | {"filters": []})
-    return made | {"filter_chains": chains}
+    return resource | {"filter_chains": chains}
 
 
 def _without_files(value: Any) -> Any:
@@ -99,8 +99,8 @@ def _without_files(value: Any) -> Any:
         return [_without_files(item) for item in value]
     if not isinstance(value, dict):
         return value
-    made = {name: _without_files(item) for name, item in value.items() if name not in ("sds_config", "rds")}
-    return made | {"route_config": {}} if "rds" in value else made
+    stripped = {name: _without_files(item) for name, item in value.items() if name not in ("sds_config", "rds")}
+    return stripped | {"route_config": {}} if "rds" in value else stripped
 
 
 def _manager(table: Json) -> Json:
@@ -116,7 +116,7 @@ def _untyped(resource: Json) -> Json:
     return {name: value for name, value in resource.items() if name != "@type"}
 
 
-def _reason(said: str) -> str:
+def _reason(output: str) -> str:
     """Extracts Envoy's last error line. Earlier lines, and some messages, repeat the configuration's secrets."""
-    line = said.strip().rpartition("\n")[2].rpartition("': ")[2]
+    line = output.strip().rpartition("\n")[2].rpartition("': ")[2]
     return "it is not valid" if not line or "inline_" in line else line[-REASON_CHARACTERS_MAX:]

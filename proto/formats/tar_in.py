@@ -132,7 +132,7 @@ class Unpacking:
         self, archive: tarfile.TarFile, entry: tarfile.TarInfo, regions: Sequence[tar_sparse.Region], parts: list[str]
     ) -> None:
         with self._placed(parts) as (folder, temporary):
-            made = os.open(
+            descriptor = os.open(
                 temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=folder
             )
             try:
@@ -143,15 +143,15 @@ class Unpacking:
                         if not view:
                             raise tarfile.ReadError("unexpected end of data")
                         while view:
-                            written = os.pwrite(made, view, offset)
+                            written = os.pwrite(descriptor, view, offset)
                             view = view[written:]
                             offset = offset + written
                     self.byte_count += length
                 if entry.sparse is not None:
-                    os.ftruncate(made, entry.size)
-                self._describe(made, entry)
+                    os.ftruncate(descriptor, entry.size)
+                self._describe(descriptor, entry)
             finally:
-                os.close(made)
+                os.close(descriptor)
 
     def _special(self, entry: tarfile.TarInfo, parts: list[str]) -> None:
         with self._placed(parts) as (folder, temporary):
@@ -165,28 +165,28 @@ class Unpacking:
             if (owner := self.owner(entry.uid, entry.gid)) is not None:
                 os.chown(temporary, *owner, dir_fd=folder, follow_symlinks=False)
             if self.exact:
-                made = os.open(temporary, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+                descriptor = os.open(temporary, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
                 try:
-                    self._set_attributes(f"/proc/self/fd/{made}", entry)
+                    self._set_attributes(f"/proc/self/fd/{descriptor}", entry)
                     if not entry.issym():
-                        Path(f"/proc/self/fd/{made}").chmod(self._mode(entry))
+                        Path(f"/proc/self/fd/{descriptor}").chmod(self._mode(entry))
                 finally:
-                    os.close(made)
+                    os.close(descriptor)
             os.utime(temporary, ns=_times(entry), dir_fd=folder, follow_symlinks=False)
 
-    def _describe(self, made: int, entry: tarfile.TarInfo) -> None:
+    def _describe(self, descriptor: int, entry: tarfile.TarInfo) -> None:
         """Sets a file's metadata. The owner comes first, because chown clears set-user-ID bits and capabilities."""
         if (owner := self.owner(entry.uid, entry.gid)) is not None:
-            os.fchown(made, *owner)
+            os.fchown(descriptor, *owner)
         if self.exact:
-            self._set_attributes(made, entry)
-        os.fchmod(made, self._mode(entry))
-        os.utime(made, ns=_times(entry))
+            self._set_attributes(descriptor, entry)
+        os.fchmod(descriptor, self._mode(entry))
+        os.utime(descriptor, ns=_times(entry))
 
-    def _set_attributes(self, made: int | str, entry: tarfile.TarInfo) -> None:
+    def _set_attributes(self, created_file: int | str, entry: tarfile.TarInfo) -> None:
         for name, value in tar_attributes.attributes_of(entry.pax_headers).items():
             try:
-                os.setxattr(made, name, value)
+                os.setxattr(created_file, name, value)
             except OSError as error:
                 needed = self.needs_attributes and tar_attributes.is_essential(name)
                 if tar_attributes.is_plain_mode(name, value):

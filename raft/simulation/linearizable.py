@@ -86,13 +86,13 @@ def _may_be_next(pending: Sequence[Operation], done: int) -> list[int]:
     return found
 
 
-def _step(one: Operation, value: str | None) -> tuple[bool, str | None]:
+def _step(operation: Operation, value: str | None) -> tuple[bool, str | None]:
     """Returns whether the operation is legal on this value, and the resulting value."""
-    if one.kind == "read":
-        return value == one.value, value
-    if one.kind == "write":
-        return True, one.value
-    fits = value == one.expected
-    if one.succeeded is not None and one.succeeded != fits:
+    if operation.kind == "read":
+        return value == operation.value, value
+    if operation.kind == "write":
+        return True, operation.value
+    fits = value == operation.expected
+    if operation.succeeded is not None and operation.succeeded != fits:
         return False, value
-    return True, one.value if fits else value
+    return True, operation.value if fits else value

@@ -56,14 +56,14 @@ def host_devices(
     return found, problems
 
 
-def _share(told: devices_pb2.HostDevice, said: str) -> bool:
+def _share(told: devices_pb2.HostDevice, annotation: str) -> bool:
     """Applies the sharing annotation. Returns False if it is invalid."""
-    if said.isascii() and said.isdigit() and 1 <= int(said) <= TASKS_MAX:
-        told.tasks_max = int(said)
+    if annotation.isascii() and annotation.isdigit() and 1 <= int(annotation) <= TASKS_MAX:
+        told.tasks_max = int(annotation)
         told.shared = told.tasks_max > 1
         return True
-    told.shared = said == "true"
-    return said in ("true", "false")
+    told.shared = annotation == "true"
+    return annotation in ("true", "false")
 
 
 def _properties(annotations: Mapping[str, str]) -> dict[str, str]:

@@ -34,8 +34,8 @@ def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: C
             raise InvalidRequest(f"cpuset: {problem}")
         if "cpuset" not in host.controllers:
             raise InvalidRequest(f"cpuset {shares.cpus}: this host has no control groups for cores")
-        if lacking := sorted(cores_of(shares.cpus) - cores_of(host.cores)) if host.cores else []:
-            raise InvalidRequest(f"cpuset {shares.cpus}: this host has no core {lacking[0]}; it has {host.cores}")
+        if missing := sorted(cores_of(shares.cpus) - cores_of(host.cores)) if host.cores else []:
+            raise InvalidRequest(f"cpuset {shares.cpus}: this host has no core {missing[0]}; it has {host.cores}")
         found["cpus"] = shares.cpus
     return found
 

@@ -22,13 +22,13 @@ TMPFS = "tmpfs"
 _KEYS = ("type", "o", "device")
 
 
-def mount_of(said: Mapping[str, str]) -> objects.Mount:
+def mount_of(given: Mapping[str, str]) -> objects.Mount:
     """Returns the mount that `driver_opts` describe, without a target. Raises ValueError."""
-    for key in sorted(said.keys() - {*_KEYS}):
+    for key in sorted(given.keys() - {*_KEYS}):
         raise ValueError(f"has {key!r}, which is not {one_of(_KEYS)}")
-    kind = said.get("type", "")
-    device = said.get("device", "")
-    options = [part.strip() for part in said.get("o", "").split(",") if part.strip()]
+    kind = given.get("type", "")
+    device = given.get("device", "")
+    options = [part.strip() for part in given.get("o", "").split(",") if part.strip()]
     if kind in ("", "none", "bind") and {"bind", "rbind"} & set(options):
         kind = BIND
     if kind not in (BIND, TMPFS, *REMOTE_FILE_SYSTEMS):
@@ -61,14 +61,14 @@ def mount_of(said: Mapping[str, str]) -> objects.Mount:
     return mount
 
 
-def volume_options_problem(said: Mapping[str, str]) -> str:
+def volume_options_problem(given: Mapping[str, str]) -> str:
     """Returns why `driver_opts` are invalid, or "".
 
     Empty options are valid, and mean that Fairway manages the volume.
     """
     try:
-        if said:
-            mount_of(said)
+        if given:
+            mount_of(given)
     except ValueError as error:
         return str(error)
     return ""

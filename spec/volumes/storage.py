@@ -204,18 +204,18 @@ def check_together(storage: Storage, at: KeyPath) -> None:
             at[key].refuse("has no effect without copies")
 
 
-def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
+def take_driver_options(given: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
     """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volumes/options.py)."""
     if driver_of(storage) in (LOCAL, SHARED):
         return
     if storage.driver == CSI:
-        storage.parameters.update(said)
+        storage.parameters.update(given)
     else:
         for field in STORAGE.fields:
-            if field.key in said and getattr(storage, field.target):
+            if field.key in given and getattr(storage, field.target):
                 at[field.key].refuse("is given twice")
-        STORAGE.read(dict(said), storage, at)
-    said.clear()
+        STORAGE.read(dict(given), storage, at)
+    given.clear()
 
 
 def standalone_problems(storage: Storage) -> list[Problem]:

@@ -209,9 +209,9 @@ def _keep_reserved(image: Path, target: Path) -> None:
         info = os.fstat(file.fileno())
         disk = os.fstatvfs(file.fileno())
         try:
-            if (lacking := info.st_size - info.st_blocks * 512) > disk.f_bavail * disk.f_frsize:
+            if (missing_bytes := info.st_size - info.st_blocks * 512) > disk.f_bavail * disk.f_frsize:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            if lacking > 0:
+            if missing_bytes > 0:
                 fill_holes(file.fileno())
         except OSError as error:
             log.warning("the space of %s is not fully reserved: %s", image, error.strerror)

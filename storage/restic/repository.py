@@ -176,14 +176,16 @@ class Repository:
 
         async def hear(line: bytes) -> None:
             nonlocal done
-            said = parsed(line)
-            if said.get("message_type") == "summary" and said.get("snapshot_id"):
+            fields = parsed(line)
+            if fields.get("message_type") == "summary" and fields.get("snapshot_id"):
                 result.snapshot.CopyFrom(labels)
-                result.snapshot.id = said["snapshot_id"]
-                result.added_bytes = said["data_added"]
-                result.files = result.snapshot.files = said["total_files_processed"]
-                result.bytes = result.snapshot.bytes = said["total_bytes_processed"]
-            elif (now := (said.get("bytes_done", 0), said.get("total_bytes", 0), said.get("files_done", 0))) != done:
+                result.snapshot.id = fields["snapshot_id"]
+                result.added_bytes = fields["data_added"]
+                result.files = result.snapshot.files = fields["total_files_processed"]
+                result.bytes = result.snapshot.bytes = fields["total_bytes_processed"]
+            elif (
+                now := (fields.get("bytes_done", 0), fields.get("total_bytes", 0), fields.get("files_done", 0))
+            ) != done:
                 done, stall.deadline = now, max(stall.deadline, trio.current_time() + STALL_S_MAX)
                 tell(*now[:2])
 

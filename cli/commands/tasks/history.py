@@ -102,7 +102,9 @@ def _range(reply: history.ReadHistoryReply) -> str:
 
 
 def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> list[str]:
-    room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(len(by), *(len(e.name) for e in reply.lines))
+    room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(
+        len(by), *(len(line.name) for line in reply.lines)
+    )
     columns = min(max(room // len(metrics) - _NUMBERS_COLUMNS, SPARKLINE_COLUMNS_MIN), SPARKLINE_COLUMNS_MAX)
     levels = sparklines.levels_for(sys.stdout.encoding, locale.getencoding())  # Python writes UTF-8 in locale C
     rows = []
@@ -115,7 +117,7 @@ def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> 
                 row += ["", "-", "-"]
                 continue
             render = _WRITTEN.get(series.unit, _WRITTEN[""])
-            peak = max(e for e in series.max if not math.isnan(e))
+            peak = max(value for value in series.max if not math.isnan(value))
             row += [sparklines.sparkline(series.mean, columns, levels), render(mean), render(peak)]
         rows.append(row)
     headings = [heading for metric in metrics for heading in (metric.upper().replace("_", " "), "MEAN", "MAX")]

@@ -105,7 +105,10 @@ class Traefik:
             return Labels({"redirectscheme.scheme": Source(Node("https", at.node.place), at.path, at.findings)}, at)
         if not found:
             raise at.refusal(f"names {name}, which no label of the app defines; define it in from_labels.middlewares")
-        if len({frozenset((key, one.text("")) for key, one in definition.left.items()) for definition in found}) > 1:
+        if (
+            len({frozenset((key, value.text("")) for key, value in definition.left.items()) for definition in found})
+            > 1
+        ):
             raise at.refusal(f"names {name}, which several services define in different ways")
         return Labels(dict(found[0].left), at)
 

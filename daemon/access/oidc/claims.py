@@ -102,27 +102,30 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
     if (platform := PLATFORMS.get(provider.kind)) is not None:
         job = {key: value for key, value in job_of(provider, claims).items() if value}
         trigger = _text(claims, platform.trigger_claim)
-        said = ", ".join(f"{key} {shown(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items())
+        summary = ", ".join(f"{key} {shown(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items())
         if any(_meets(provider, rule, claims) for rule in rules):
             return (
-                f"this job ({said}) may run code from a fork; it matches only a rule of provider {name} "
+                f"this job ({summary}) may run code from a fork; it matches only a rule of provider {name} "
                 f"that has --claim {platform.trigger_claim}=..."
             )
         return (
-            f"no rule of provider {name} matches this job ({said}); an admin adds one with `fairway auth rule create`"
+            f"no rule of provider {name} matches this job ({summary}); "
+            "an admin adds one with `fairway auth rule create`"
         )
     groups = values_of(claims, provider.groups_claim)
     by_address = "email" in claims and any("email" in rule.claims for rule in rules)
     if by_address and values_of(claims, "email_verified") != ["true"]:
-        said = "it does not say that your e-mail address is verified, so only rules for groups count"
+        summary = "it does not say that your e-mail address is verified, so only rules for groups count"
     elif groups:
         more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
-        said = f"your groups are {', '.join(map(shown, groups[:GROUPS_SHOWN_MAX]))}{more}"
+        summary = f"your groups are {', '.join(map(shown, groups[:GROUPS_SHOWN_MAX]))}{more}"
     elif provider.groups_claim in values_of(claims, "_claim_names"):
-        said = "you are in too many groups for its tokens; have it send only those that are assigned to the application"
+        summary = (
+            "you are in too many groups for its tokens; have it send only those that are assigned to the application"
+        )
     else:
-        said = f"it sent no claim {provider.groups_claim!r}; check its --scope and --groups-claim"
-    return f"no rule of provider {name} gives you access ({said}); an admin adds one with `fairway auth rule create`"
+        summary = f"it sent no claim {provider.groups_claim!r}; check its --scope and --groups-claim"
+    return f"no rule of provider {name} gives you access ({summary}); an admin adds one with `fairway auth rule create`"
 
 
 def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:

@@ -151,11 +151,11 @@ class Issuer:
             if status != 401 and answer.get("error") not in ("invalid_client", "unauthorized_client"):
                 break
         if error := _text(answer, "error"):
-            said = f"{error}: {answer['error_description']}" if _text(answer, "error_description") else error
+            problem = f"{error}: {answer['error_description']}" if _text(answer, "error_description") else error
             for name in ("device_code", "refresh_token", "token"):
-                said = said.replace(form[name], "...") if form.get(name) else said
-            said = said.replace(secret, "...") if secret else said
-            raise OAuthError(f"{self.provider.issuer} refused with {shown(said)}", Kind.NOT_POSSIBLE, error)
+                problem = problem.replace(form[name], "...") if form.get(name) else problem
+            problem = problem.replace(secret, "...") if secret else problem
+            raise OAuthError(f"{self.provider.issuer} refused with {shown(problem)}", Kind.NOT_POSSIBLE, error)
         if not 200 <= status < 300:
             raise self._unusable(f"its {endpoint} answers with status {status}")
         return answer

@@ -55,13 +55,13 @@ class Boot:
             for dependency, frontend in pinned.dependencies(task, self._view)
             if not frontend.idle
         ]
-        told = ""
+        last_message = ""
         while is_wanted() and not self._contact.is_copy():
             if trio.current_time() >= due_s and self._contact.alone and not self.shuts_down:
                 if not (why := self._why_wait(task, needed)):
                     return replace(restart, not_before_unix_ms=0, message="it starts without a leader")
-                if why != told:
-                    progress(told := why)
+                if why != last_message:
+                    progress(last_message := why)
             await trio.sleep(POLL_INTERVAL_S)
         return None
 

@@ -69,10 +69,10 @@ class Restarts:
         return restart_after(task, end, attempt, self._now_unix_ms())
 
     async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
-        told = ""
+        last_message = ""
         with trio.move_on_after(TURN_WAIT_S_MAX):
             while other := waits_for(task, self._view.tasks):
-                if other != told:
+                if other != last_message:
                     progress(f"its host restarts it after {other}")
-                told = other
+                last_message = other
                 await trio.sleep(POLL_INTERVAL_S)

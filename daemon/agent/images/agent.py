@@ -291,8 +291,8 @@ class ImageAgent:
     async def give_up(self, digest: str, others: Iterable[str]) -> bool:
         """Evicts an image once the hosts in `others` have confirmed that they hold all of it. Returns False if one
         does not, or if a task here needs it. Raises RuntimeFailure."""
-        one = self._fetching.setdefault(digest, trio.Lock())
-        async with self._ensuring.setdefault(digest, trio.Lock()), one:
+        lock = self._fetching.setdefault(digest, trio.Lock())
+        async with self._ensuring.setdefault(digest, trio.Lock()), lock:
             blobs = await self._images.blobs(digest)
             for other in others:
                 if not await holds(self._view, self._peers, other, blobs):
@@ -309,8 +309,8 @@ class ImageAgent:
     async def _fetch(self, image: objects.Image, lane: trio.Lock | trio.Semaphore) -> None:
         """Raises RuntimeFailure."""
         digest = image.manifest_digest
-        one = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
-        async with lane, one:
+        lock = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
+        async with lane, lock:
             if await self._images.has(digest):
                 return
             project_files = is_project_files(image.meta.name)

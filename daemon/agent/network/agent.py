@@ -126,5 +126,5 @@ class NetworkAgent:
         self._reports.network(revision)
         self._applied_revision = revision
         self._applied.set()
-        lacking = [objects.NodeCondition(kind=CONDITION, message=message) for message in self._network.lacking]
-        self._reports.conditions(CONDITION, lacking)
+        conditions = [objects.NodeCondition(kind=CONDITION, message=message) for message in self._network.lacking]
+        self._reports.conditions(CONDITION, conditions)

@@ -64,5 +64,5 @@ class EncryptionAgent:
             return
         public_keys, problem = self._network.encryption()
         # While the cluster is only preparing to encrypt, a host that cannot do so keeps working as before.
-        lacking = f"WireGuard, by which hosts send to each other ({problem})" if problem else ""
-        self._reports.encryption(report_of(public_keys, problem), lacking if self._encryption.sending else "")
+        missing = f"WireGuard, by which hosts send to each other ({problem})" if problem else ""
+        self._reports.encryption(report_of(public_keys, problem), missing if self._encryption.sending else "")

@@ -29,15 +29,20 @@ class HttpServices:
         self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
 
     def follow(self, view: HostView) -> None:
-        told = view.changed_since(self._position, "frontend")
+        changed_keys = view.changed_since(self._position, "frontend")
         self._position = view.position
         version = self._cluster_version
         self._cluster_version = view.version("cluster")
-        if told is None or version != self._cluster_version or any(self._concerns(key, view) for key in told):
+        if (
+            changed_keys is None
+            or version != self._cluster_version
+            or any(self._concerns(key, view) for key in changed_keys)
+        ):
             every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
             apps = self._apps = {(service.tenant, service.app) for service in every if _uses_proxy(service)}
             self._current = sorted(
-                (e for e in every if (e.tenant, e.app) in apps), key=lambda service: service.service_id
+                (frontend for frontend in every if (frontend.tenant, frontend.app) in apps),
+                key=lambda service: service.service_id,
             )
             self._keys = {f"frontend/{service.service_id}" for service in self._current}
             self._proxies_call_hosts = any(
@@ -72,7 +77,7 @@ class HttpServices:
         if self._mesh[0] != (basis := (self.services, self.members, endpoints)):
             ports = set()
             for service in filter(mesh_port, self.services):
-                tasks = [one.address for one in endpoints[service.service_id]] + self.members.get(
+                tasks = [endpoint.address for endpoint in endpoints[service.service_id]] + self.members.get(
                     service.service_id, []
                 )
                 ports |= {(address, mesh_port(service)) for address in (service.vip, *tasks) if address}
@@ -98,14 +103,14 @@ class _EndpointsByService:
         self._lists: dict[str, list[Endpoint]] = {}  # of those that did not change
 
     def of(self, view: HostView, service_ids: Iterable[str]) -> dict[str, list[Endpoint]]:
-        told = view.changed_since(self._position, "endpoint")
+        changed_keys = view.changed_since(self._position, "endpoint")
         self._position = view.position
-        if told is None:
+        if changed_keys is None:
             self._service_of = {}
             self._items = {}
             self._lists = {}
-            told = [key for key, _ in view.items_of("endpoint")]
-        for key in told:
+            changed_keys = [key for key, _ in view.items_of("endpoint")]
+        for key in changed_keys:
             if (service_id := self._service_of.pop(key, None)) is not None:
                 self._lists.pop(service_id, None)
                 del self._items[service_id][key]

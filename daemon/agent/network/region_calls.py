@@ -84,7 +84,9 @@ class RegionCalls:
     def _follow_peers(self, view: HostView) -> None:
         if self._remotes[0] != (versions := (view.version("region"), view.version("import"))):
             peers = {item.region.name: item.region for _, item in view.items_of("region")}
-            imports = (import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda e: e[0]))
+            imports = (
+                import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda entry: entry[0])
+            )
             found = [(peers[imported.region], imported) for imported in imports if imported.region in peers]
             self._remotes = versions, sorted(found, key=lambda pair: _distance(pair[0]))
 
@@ -97,7 +99,11 @@ class RegionCalls:
             for port in target.ports
             if may_call(reach.policies, reach.networks, source, target, port.number)
         ]
-        self.crossings += [Crossing(caller, addresses, e.target.vip, e.port, e) for e in allowed if e.target.vip]
+        self.crossings += [
+            Crossing(caller, addresses, imported.target.vip, imported.port, imported)
+            for imported in allowed
+            if imported.target.vip
+        ]
         for target in (imported for imported in exported if imported.export.failover and imported.vip):
             for port in (port for port in target.export.ports if reach.allows(caller, target, port)):
                 found = [imported for imported in allowed if _is_failover_for(imported, target, port)]
@@ -113,7 +119,10 @@ class RegionCalls:
             for peer, imported in self._remotes[1]
             if _is_failover_for(remote := Remote(peer, imported, port), target, port)
             and any(
-                matches(one, source) for offered in imported.ports if offered.number == port for one in offered.callers
+                matches(caller, source)
+                for offered in imported.ports
+                if offered.number == port
+                for caller in offered.callers
             )
         ]
 

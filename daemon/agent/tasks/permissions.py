@@ -36,9 +36,9 @@ class HostGuard:
         """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
         asker = Requester.of(task)
-        lacking = refused(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
-        if lacking:
-            needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in lacking)
+        missing = refused(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
+        if missing:
+            needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in missing)
             raise TaskFailure(f"this host does not let it {needed}")
 
     def confined(self, task: objects.Task) -> bool:

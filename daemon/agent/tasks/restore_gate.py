@@ -50,14 +50,14 @@ class RestoreGate:
 
     async def _wait_for_turn(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> Path | None:
         """Returns the staged folder once the task may have it, or None once no restore is staged."""
-        told = False
+        is_reported = False
         while is_staging(self._view.volume(volume.meta.id) or Volume()):
             stage = self.stages.get(volume.meta.id)
             if stage is not None and stage.folder is not None and self._is_for(stage, task_id):
                 stage.task_ids.add(task_id)
                 return stage.folder
-            if not told:
-                told = True
+            if not is_reported:
+                is_reported = True
                 progress(f"waits until volume {volume.meta.name} is restored")
             await trio.sleep(POLL_S)
         return None

@@ -32,7 +32,7 @@ def joined_by(task: objects.Task) -> Joins | None:
         (joining.NETWORK, task.spec.container.network_of),
         (joining.USERS, task.spec.container.isolation.user_namespace),  # it owns the other namespaces
     )
-    return Joins(task.shares_with, tuple(kind for kind, said in wanted if said))
+    return Joins(task.shares_with, tuple(kind for kind, is_wanted in wanted if is_wanted))
 
 
 def network_owner(task: objects.Task, view: HostView) -> objects.Task:

@@ -67,7 +67,7 @@ class DataGuard:
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
         """Opens a volume for a task, waiting as long as its data is missing. Raises StorageFailure."""
-        told = ""
+        last_message = ""
         if self._may_still_write(volume):
             progress(f"waits until an earlier task has let go of volume {volume.meta.name}")
             while self._may_still_write(volume):  # noqa: ASYNC110 no event
@@ -83,8 +83,8 @@ class DataGuard:
             except StorageFailure as error:
                 if not isinstance(cause := error.__cause__ or error, Missing) or self._is_booting(task_id):
                     raise
-                if (message := describe_missing(volume, str(cause))) != told:
-                    progress(told := message)
+                if (message := describe_missing(volume, str(cause))) != last_message:
+                    progress(last_message := message)
             with trio.move_on_after(RETRY_S):
                 await changed.wait()
 

@@ -435,15 +435,15 @@ class Primary(Role):
 async def usable(host: VolumeHost, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
     """Waits until tasks may use the volume. Raises StorageFailure if it has a problem."""
     began_s = trio.current_time()
-    told = False
+    is_reported = False
     while True:
         role = host.roles.get(volume_id)
         if isinstance(role, Primary) and role.report.problem:
             raise (Missing if role.report.missing else StorageFailure)(role.report.problem)
         if isinstance(role, Primary) and role.usable:
             return role
-        if not told and trio.current_time() > began_s + 1:
-            told = True
+        if not is_reported and trio.current_time() > began_s + 1:
+            is_reported = True
             waiting()
         with trio.move_on_after(POLL_INTERVAL_S if role is not None else POLL_INTERVAL_S / 10):
             await (role.changed.next if role is not None else trio.Event()).wait()

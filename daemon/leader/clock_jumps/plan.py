@@ -71,7 +71,7 @@ def _fields(stored: Message, paths: Sequence[str]) -> Iterator[tuple[Any, str]]:
         parts: list[Any] = [stored]
         for step in steps:
             found = [getattr(part, step) for part in parts]
-            parts = [value for one in found for value in ([one] if isinstance(one, Message) else one)]
+            parts = [value for part in found for value in ([part] if isinstance(part, Message) else part)]
         yield from ((part, name) for part in parts)
 
 

@@ -390,8 +390,8 @@ def _node_items(store: Store) -> list[HostItem]:
 
 def _node_item(node: objects.Node, partial_default: bool | None, stretched: bool) -> HostItem:
     """Returns a node's identity and addresses, without its state, which changes often and which hosts do not need."""
-    told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
-    labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
+    shared_labels = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
+    labels = {name: node.meta.labels[name] for name in shared_labels if name in node.meta.labels}
     metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
     return HostItem(
         key=f"node/{node.meta.id}",

@@ -251,7 +251,9 @@ class Distribution:
             (node_id, reason) for node_id in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(node_id))
         }
         for node_id in {
-            node_id for one in service_ids for node_id in self._scopes.hosts_on(channels.service_channel(one))
+            node_id
+            for changed_id in service_ids
+            for node_id in self._scopes.hosts_on(channels.service_channel(changed_id))
         }:
             reasons.update(
                 (node_id, task_id) for task_id, of in self._tasks.get(node_id, {}).items() if of in service_ids

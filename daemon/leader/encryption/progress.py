@@ -70,10 +70,10 @@ def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms:
             f"probes do not reach {_names(closed)} there"
         )
     waiting = not_ready(nodes, goal, way.sending) if goal in way.receiving else []
-    lacking = [node for node in waiting if node.network.encryption_problem]
-    if lacking:
-        reason = lacking[0].network.encryption_problem
-        return f"{now}; they cannot change to sending {_by(goal)}, because {_names(lacking)} cannot: {reason}"
+    failing = [node for node in waiting if node.network.encryption_problem]
+    if failing:
+        reason = failing[0].network.encryption_problem
+        return f"{now}; they cannot change to sending {_by(goal)}, because {_names(failing)} cannot: {reason}"
     if waiting:
         return (
             f"{now}; before they send {_by(goal)}, {_names(waiting)} {'has' if len(waiting) == 1 else 'have'} to "

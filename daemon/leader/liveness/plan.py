@@ -242,9 +242,9 @@ def _evaluate(
     if node_id in signals.refused:
         return objects.NODE_STATE_DOWN, signals.refused[node_id]
     answered = signals.answers(node, now_s, limits)
-    said = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
+    stop_message = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not host_is_up(node) or (not answered and signals.probe_failed(node_id)):
-        return objects.NODE_STATE_DOWN, said or f"not heard of for more than {down_s:g} s"
+        return objects.NODE_STATE_DOWN, stop_message or f"not heard of for more than {down_s:g} s"
     # Its probe is in flight; or, in a hold, thousands would be marked and each change sent to every host.
     if not answered or (holding and down_s > limits.down_s):
         return node.state, node.state_message
@@ -253,9 +253,9 @@ def _evaluate(
     if node.life.changing_role and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd restarts as a voter"
     if min(silent_s, now_s - signals.started_s) > limits.restart_s and not holding:
-        why = said or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
+        why = stop_message or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
         return objects.NODE_STATE_DOWN, why
-    return objects.NODE_STATE_SILENT, said or "the host answers, its fairwayd does not"
+    return objects.NODE_STATE_SILENT, stop_message or "the host answers, its fairwayd does not"
 
 
 def _awaited_until(node: objects.Node, signals: LivenessSignals, limits: Limits, now_unix_ms: int) -> int:

@@ -41,7 +41,7 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     held: dict[str, Iterable[str]] = {}  # digests of images, by node id
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
-    told: dict[str, list[NodeVolumeReport]] = {}  # by volume
+    by_volume: dict[str, list[NodeVolumeReport]] = {}  # by volume
     of_trash: list[tuple[str, TrashReport]] = []
     for node_id, report in reports:
         if report.HasField("trash"):
@@ -62,16 +62,16 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
-        said: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
-        said += _assumed_finds(store, node_id, report)
-        for volume_report in said:
-            told.setdefault(volume_report.volume_id, []).append((node_id, volume_report))
+        volume_reports: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
+        volume_reports += _assumed_finds(store, node_id, report)
+        for volume_report in volume_reports:
+            by_volume.setdefault(volume_report.volume_id, []).append((node_id, volume_report))
     for volume_id, node_id in sorted(discarded):
         volume = store.get(objects.Volume, volume_id)
         if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
             draft.delete(volume)
             volumes.pop(volume_id, None)
-            told.pop(volume_id, None)
+            by_volume.pop(volume_id, None)
     for node in nodes.values():
         draft.update(node)
         if node.disk_setback != (store.get(objects.Node, node.meta.id) or node).disk_setback:
@@ -79,11 +79,11 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
                 note_setback(volumes.setdefault(held_volume.meta.id, deepcopy(held_volume)), node.disk_setback)
     for stored in (
         *_with_holders(store, held),
-        *(volume for volume_id, volume in volumes.items() if volume_id not in told),
+        *(volume for volume_id, volume in volumes.items() if volume_id not in by_volume),
     ):
         draft.update(stored)
     return (
-        _note_volumes(draft, told, volumes)
+        _note_volumes(draft, by_volume, volumes)
         and all(merge_trash(draft, *report) for report in of_trash)
         and not tasks.full
     )
@@ -103,17 +103,17 @@ def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[V
 
 def _note_volumes(draft: Draft, reports: dict[str, list[NodeVolumeReport]], changed: dict[str, objects.Volume]) -> bool:
     """Applies volume reports, and returns False if not all fit. `changed` holds volumes that were already edited."""
-    for volume_id, told in reports.items():
+    for volume_id, reported in reports.items():
         if (stored := draft.store.get(objects.Volume, volume_id)) is None:
             continue
         if draft.size_bytes >= PLAN_BYTES_MAX:
             return False
         volume = objects.Volume()
         volume.CopyFrom(changed.get(volume_id, stored))
-        for node_id, find in told:
+        for node_id, find in reported:
             if isinstance(find, VolumeFind):
                 merge_find(volume, node_id, find)
-        own = [(node_id, report) for node_id, report in told if isinstance(report, VolumeReport)]
+        own = [(node_id, report) for node_id, report in reported if isinstance(report, VolumeReport)]
         if any(merge_report(volume, node_id, report, draft.now_unix_ms) for node_id, report in own):
             draft.delete(stored)
             continue

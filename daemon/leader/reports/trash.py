@@ -61,18 +61,18 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
         return
     known = {entry.id: deepcopy(entry) for entry in volume.replaced.entries}
     volume.ClearField("replaced")
-    for told in report.replaced.entries[:REPLACED_MAX]:
-        if _ID.fullmatch(told.id):
-            volume.replaced.entries.append(known.get(told.id) or _inner_record(draft, volume, told))
+    for reported in report.replaced.entries[:REPLACED_MAX]:
+        if _ID.fullmatch(reported.id):
+            volume.replaced.entries.append(known.get(reported.id) or _inner_record(draft, volume, reported))
 
 
-def _inner_record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
+def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
     """Keeps the time of an entry that another copy of the same image has too, and its secrets if the owner is known."""
-    twins = [entry for entry in entries_with_id(draft.store, told.id) if not entry.is_going]
+    twins = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_going]
     for twin in twins:
         if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
             return twin.record
-    record = _record(draft, volume, told)
+    record = _record(draft, volume, reported)
     if twins and volume.trash.foreign:
         record.since_unix_ms = twins[0].since_unix_ms
     return record
@@ -90,11 +90,11 @@ def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
         volume.storage.copies = volume.storage.interval_ms = volume.storage.lease_ms = 0
 
 
-def _record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
-    record = new_record(draft, volume, told.cause, told.id if _ID.fullmatch(told.id) else "")
-    record.path = told.path[:PATH_CHARACTERS_MAX]
-    if told.HasField("size_bytes"):
-        record.size_bytes = told.size_bytes
+def _record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
+    record = new_record(draft, volume, reported.cause, reported.id if _ID.fullmatch(reported.id) else "")
+    record.path = reported.path[:PATH_CHARACTERS_MAX]
+    if reported.HasField("size_bytes"):
+        record.size_bytes = reported.size_bytes
     return record
 
 

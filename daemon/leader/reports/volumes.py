@@ -53,9 +53,9 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if report.HasField("full"):
         volume.full = report.full
         volume.out_of_inodes = report.out_of_inodes
-    told = {copy.id: copy for copy in report.copies}
+    reported = {copy.id: copy for copy in report.copies}
     for stored_copy in volume.copies:
-        if (news := told.get(stored_copy.id)) is not None:
+        if (news := reported.get(stored_copy.id)) is not None:
             stored_copy.taken_unix_ms = news.taken_unix_ms or stored_copy.taken_unix_ms
             stored_copy.ahead = news.ahead
             stored_copy.current, stored_copy.problem = news.current, news.problem[:MESSAGE_CHARACTERS_MAX]

@@ -41,7 +41,7 @@ class EventQueue:
         new = (
             event
             for share in self._by_tenant.values()
-            for event in takewhile(lambda e: e[0] > position, reversed(share))
+            for event in takewhile(lambda entry: entry[0] > position, reversed(share))
         )
         return [event for _, event in sorted(new)], self._position
 

@@ -128,8 +128,8 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
     state = after.status.state
     was = before.status.state if before is not None else objects.TASK_STATE_UNSPECIFIED
     if state == objects.TASK_STATE_PENDING:
-        said = before.status.message if before is not None else ""
-        if after.status.message and after.status.message != said:
+        old_message = before.status.message if before is not None else ""
+        if after.status.message and after.status.message != old_message:
             details.append(("pending", after.status.message, True))
     elif state != was and state in _TASK_ACTIONS:
         bad = state in (objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST) or (
@@ -145,8 +145,8 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
         details.append(("promoted", "it passes the primary probe", False))
     elif before is not None and is_primary(before) and not after.status.primary and state == was:
         details.append(("demoted", "it no longer passes the primary probe", not after.hand_over_unix_ms))
-    told = before is None or before.desired != after.desired
-    if told and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
+    desired_changed = before is None or before.desired != after.desired
+    if desired_changed and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
         details.append(("stopping", after.desired_message, False))
     return details
 

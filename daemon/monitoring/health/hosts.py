@@ -64,8 +64,8 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
             node=name,
             since_unix_ms=broken[0].since_unix_ms,
         )
-    if lacking := "; ".join([*node.description.missing_features, *filter(None, [node.network.encryption_problem])]):
-        reason = f"the host gets no tasks: {lacking}"
+    if missing := "; ".join([*node.description.missing_features, *filter(None, [node.network.encryption_problem])]):
+        reason = f"the host gets no tasks: {missing}"
         yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=unsure, node=name)
     for finding in host_address_findings(node):
         yield Problem(names.HOST_UNHEALTHY, node, finding.message, finding.advice, node=name)

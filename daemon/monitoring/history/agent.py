@@ -59,7 +59,10 @@ class HistoryAgent:
     def _routed_services(self) -> dict[str, str]:
         if (version := self._view.version("frontend")) != self._service_ids[0]:
             frontends = (item.frontend for _, item in self._view.items_of("frontend"))
-            self._service_ids = version, {full_name(e): e.service_id for e in frontends if e.HasField("http")}
+            self._service_ids = (
+                version,
+                {full_name(frontend): frontend.service_id for frontend in frontends if frontend.HasField("http")},
+            )
         return self._service_ids[1]
 
     async def write(self) -> None:

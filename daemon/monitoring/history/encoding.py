@@ -83,9 +83,9 @@ def pack_span(span: Span) -> HistorySpan:
     return HistorySpan(start_tick=span.start, width_ticks=span.width, cells=span.cells)
 
 
-def unpack_span(told: HistorySpan) -> Span:
+def unpack_span(reported: HistorySpan) -> Span:
     """Decodes and validates a span. Raises ValueError."""
-    span = Span(told.start_tick, told.width_ticks, told.cells)
+    span = Span(reported.start_tick, reported.width_ticks, reported.cells)
     if span.width not in WIDTHS_TICKS or span.start % span.width or not 0 <= span.start < 1 << 40:
         raise ValueError(f"no cell of {span.width} ticks starts at tick {span.start}")
     if not 0 < span.cells <= CELLS_MAX or span.ticks > SPAN_TICKS_MAX:
@@ -103,6 +103,10 @@ def pack(span: Span, lines: Lines) -> HistoryExtract:
 def unpack(extract: HistoryExtract, lines_max: int, metrics: Collection[str] = ()) -> tuple[Span, Lines]:
     """Decodes an extract into its span and lines. Raises ValueError."""
     span = unpack_span(extract.span)
-    if len(extract.lines) > lines_max or any(len(e.owner_id) + len(e.part) > NAME_BYTES_MAX for e in extract.lines):
+    if len(extract.lines) > lines_max or any(
+        len(line.owner_id) + len(line.part) > NAME_BYTES_MAX for line in extract.lines
+    ):
         raise ValueError("too many lines, or too long a name")
-    return span, {Key(e.kind, e.owner_id, e.part): unpack_line(e.series, span, metrics) for e in extract.lines}
+    return span, {
+        Key(line.kind, line.owner_id, line.part): unpack_line(line.series, span, metrics) for line in extract.lines
+    }

@@ -135,10 +135,10 @@ class _Gathering:
         """Fetches and merges one host's data. Returns why that failed, or "" on success."""
         try:
             asked = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
-            told: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
-            if told.extract.lines:
+            reply: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
+            if reply.extract.lines:
                 async with self._merging:
-                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), told.extract)
+                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), reply.extract)
                 self._contributors.add(node_id)
         except Refused:
             return "is down"
@@ -147,8 +147,8 @@ class _Gathering:
             return "runs a release that keeps no history" if too_old else "did not answer"
         except ValueError:
             return "gave an answer that cannot be read"
-        self._truncated |= told.truncated
-        for summarised, until_tick in told.summaries.items():
+        self._truncated |= reply.truncated
+        for summarised, until_tick in reply.summaries.items():
             self._replicas.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
         return ""
 

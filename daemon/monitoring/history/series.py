@@ -85,8 +85,8 @@ class Series:
             ratio = width // own.width
             ends = range(ratio - (own.start - span.start) // own.width, own.cells + ratio, ratio)
             cells = [slice(max(end - ratio, 0), end) for end in ends]
-            totals = [sum(self.totals[one]) for one in cells]
-            peaks = [max(self.peaks[one]) for one in cells]
+            totals = [sum(self.totals[cell]) for cell in cells]
+            peaks = [max(self.peaks[cell]) for cell in cells]
         else:
             ratio = own.width // width
             (means, highest) = self.points()

@@ -72,14 +72,14 @@ class MetricsServer:
                     await trio.sleep(_ACCEPT_BACK_OFF_S)
 
     async def _listen(self, address: str, port: int) -> trio.SocketListener:
-        told = False
+        is_reported = False
         while True:
             try:
                 return await self._sockets.listen(address, port)
             except OSError as error:
-                if not told:
+                if not is_reported:
                     logger.warning("cannot serve metrics on %s port %d: %s; see [metrics] port", address, port, error)
-                told = True
+                is_reported = True
             await ticker.sleep(BIND_AGAIN_S)
 
     async def _connection(self, stream: trio.SocketStream) -> None:

@@ -84,7 +84,8 @@ class AlertSender:
                 return DeliveryResult(refused.message, again=True)
             waiting = due(store, webhook, clock.unix_ms(), repeat).messages
             message = next(
-                (message for message in waiting if not tried.issuperset(one.meta.id for one in message.alerts)), None
+                (message for message in waiting if not tried.issuperset(alert.meta.id for alert in message.alerts)),
+                None,
             )
             if message is None:
                 break

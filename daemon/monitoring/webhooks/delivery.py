@@ -98,10 +98,10 @@ async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Gu
     )
 
 
-def _redact(secrets: Iterable[str], said: str) -> str:
+def _redact(secrets: Iterable[str], text: str) -> str:
     for secret in sorted(filter(None, secrets), key=len, reverse=True):
-        said = said.replace(secret, "***")
-    return one_line(said, RESPONSE_CHARACTERS_MAX)
+        text = text.replace(secret, "***")
+    return one_line(text, RESPONSE_CHARACTERS_MAX)
 
 
 def plan_outcome(draft: Draft, webhook_id: str, problem: str, audit_revision: int = 0) -> None:

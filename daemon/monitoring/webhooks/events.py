@@ -46,8 +46,10 @@ def wants(webhook: Webhook, event: objects.Event) -> bool:
     if webhook.only_app not in ("", event.app):
         return False
     about_warning = event.warning or event.action == RECOVERED  # warnings include their recoveries
-    meant = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
-    return bool(meant.intersection(webhook.events)) or (about_warning and WARNING in (webhook.events or (WARNING,)))
+    matching_names = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
+    return bool(matching_names.intersection(webhook.events)) or (
+        about_warning and WARNING in (webhook.events or (WARNING,))
+    )
 
 
 def wants_record(webhook: Webhook, record: AuditRecord) -> bool:

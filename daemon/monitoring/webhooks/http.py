@@ -58,9 +58,9 @@ async def post(
     except (AddressRefused, http_client.NoResponse) as error:
         return DeliveryResult(str(error), again=isinstance(error, http_client.NoResponse))
     again = response.status in (408, 429) or response.status >= 500
-    said = response.body.decode(errors="replace")
-    wait_s = retry_after_s(response.retry_after, said, clock.unix_ms()) if again else 0.0
-    return DeliveryResult(response.problem, again, wait_s, status=f"status {response.status}", said=said)
+    text = response.body.decode(errors="replace")
+    wait_s = retry_after_s(response.retry_after, text, clock.unix_ms()) if again else 0.0
+    return DeliveryResult(response.problem, again, wait_s, status=f"status {response.status}", said=text)
 
 
 def retry_after_s(header: str, body: str, now_unix_ms: int) -> float:

@@ -187,11 +187,11 @@ def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
     declined = {recipient: reply for recipient, reply in replies.items() if reply[0] not in (250, 251)}
     if len(declined) == len(replies):
         raise _Declined("all recipients", min(declined.values()))
-    code, said = _expect("the message", session.data(mail.encoded()), 250)
+    code, reply_text = _expect("the message", session.data(mail.encoded()), 250)
     with contextlib.suppress(OSError):  # it has the message
         assert session.sock is not None
         session.sock.settimeout(QUIT_S_MAX)
         session.quit()
     if declined:
         return _declined(host, ", ".join(declined), *min(declined.values()), partly=True)
-    return DeliveryResult(status=f"status {code}", said=said.decode(errors="replace"))
+    return DeliveryResult(status=f"status {code}", said=reply_text.decode(errors="replace"))

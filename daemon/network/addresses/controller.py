@@ -52,11 +52,11 @@ class AddressController:
         running: list[_AddressWorker] = []
 
         async def run(address: ClusterAddress) -> None:
-            running.append(one := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
+            running.append(worker := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
             try:
-                await one.run()
+                await worker.run()
             finally:
-                running.remove(one)
+                running.remove(worker)
 
         async def wake_all() -> None:
             for worker in running:

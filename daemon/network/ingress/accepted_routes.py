@@ -50,7 +50,10 @@ def digests_of(
 
     around = _digest(
         repr(settings).encode(),
-        *(full_name(e).encode() + with_files(e.http) + e.export.SerializeToString() for e in services),
+        *(
+            full_name(service).encode() + with_files(service.http) + service.export.SerializeToString()
+            for service in services
+        ),
     )
     found = []
     for service, route in routes:

@@ -71,7 +71,9 @@ def _table(store: Store) -> dict[str, list[Entry]]:
         if as_published(service).spec.http.routes
     )
     clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the page belongs to no tenant
-    return route_table([*filter(None, routed), *(frontend for one in clusters for frontend in page_frontends(one))])
+    return route_table(
+        [*filter(None, routed), *(frontend for cluster in clusters for frontend in page_frontends(cluster))]
+    )
 
 
 def _backends(store: Store, entry: Entry) -> list[http.BackendView]:

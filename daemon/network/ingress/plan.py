@@ -111,7 +111,9 @@ class ProxyView:
 
     def _counting_hosts(self) -> list[str]:
         if self._counters[0] != (version := self._view.version("node")):
-            hosts = sorted((node.network for node in self._view.nodes if node.network.block), key=lambda e: e.ordinal)
+            hosts = sorted(
+                (node.network for node in self._view.nodes if node.network.block), key=lambda node: node.ordinal
+            )
             self._counters = version, [host.tunnel_address for host in hosts[:COUNTERS_MAX]]
         return self._counters[1]
 

@@ -31,14 +31,14 @@ class RouteNames:
         prefix = asked.prefix and self._prefix + asked.prefix
         return ReadTrafficRequest(log_lines=asked.log_lines, prefix=prefix, apps=sorted(self._apps or ()))
 
-    def flow(self, told: RouteTraffic) -> RouteTraffic | None:
+    def flow(self, reported: RouteTraffic) -> RouteTraffic | None:
         """Rewrites the names in place and returns the record, or None if its service is hidden."""
-        if not self._is_visible(told.service):
+        if not self._is_visible(reported.service):
             return None
-        told.service = self.shown(told.service)
-        if "/" in told.caller:  # else the ingress
-            told.caller = self.shown(told.caller) if self._is_visible(told.caller) else HIDDEN_CALLER
-        return told
+        reported.service = self.shown(reported.service)
+        if "/" in reported.caller:  # else the ingress
+            reported.caller = self.shown(reported.caller) if self._is_visible(reported.caller) else HIDDEN_CALLER
+        return reported
 
     def line(self, told: str) -> tuple[str, str] | None:
         """Returns the time and text of an access log line, or None if it is hidden. Raises ValueError, KeyError."""

@@ -96,5 +96,5 @@ def _placeholder() -> tuple[str, bytes]:
     key = ec.derive_private_key(1, ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=placeholder")
     day = datetime.datetime(2000, 1, 1)
-    made = x509.CertificateBuilder(name, name, key.public_key(), 1, day, day).sign(key, hashes.SHA256())
-    return certificate_pem(made).decode(), private_key_pem(key)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, day, day).sign(key, hashes.SHA256())
+    return certificate_pem(certificate).decode(), private_key_pem(key)

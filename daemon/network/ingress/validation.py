@@ -105,7 +105,9 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
     table = context.store.table(objects.Service)
     tenant = file.meta.tenant
     key = (file.kind, file.meta.name)
-    users = (service for service in table if any((one.kind, one.name) == key for one in proxy_files(service.spec.http)))
+    users = (
+        service for service in table if any((file.kind, file.name) == key for file in proxy_files(service.spec.http))
+    )
     for app in sorted({user.app for user in users if user.meta.tenant == tenant}):
         specs = {
             service.meta.name: service.spec for service in table.by("app", (tenant, app)) if not is_leaving(service)

@@ -19,8 +19,8 @@ from proto.regions_pb2 import Region, RegionTickets
 def key_for(identity: Identity, ticket: Ticket) -> bytes:
     """Returns the private key for a ticket in PEM. An invitation is bound to the first key that it sees, so the key
     is derived: a token can then be retried after a lost reply or a refused name, although nothing was stored."""
-    said = f"fairway/region-key/{ticket.account_id}".encode()
-    seed = hmac.digest(keys_in(required_key(identity.cluster_key))[0], said, hashlib.sha512)
+    context = f"fairway/region-key/{ticket.account_id}".encode()
+    seed = hmac.digest(keys_in(required_key(identity.cluster_key))[0], context, hashlib.sha512)
     curve = ec.SECP256R1()
     return private_key_pem(ec.derive_private_key(int.from_bytes(seed) % (curve.group_order - 1) + 1, curve))
 

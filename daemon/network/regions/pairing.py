@@ -120,12 +120,12 @@ def new_region(ticket: Ticket, account_id: str, now_unix_ms: int) -> Region:
     )
 
 
-def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeReportsReply) -> Region:
+def with_report(region: Region, reported: api.ExchangeReportsRequest | api.ExchangeReportsReply) -> Region:
     """Returns a copy of the region with the received report. Raises Refused."""
     after = deepcopy(region)
-    if told.HasField("report"):
-        after.report.CopyFrom(sanitized_report(region, told.report))
-        after.report_sha256 = told.report_sha256[:SHA256_BYTES]
+    if reported.HasField("report"):
+        after.report.CopyFrom(sanitized_report(region, reported.report))
+        after.report_sha256 = reported.report_sha256[:SHA256_BYTES]
         if not region.HasField("report"):  # from now on, its voters' addresses come from its reports
             del after.fixed_addresses[:]
             after.fixed_addresses.extend(

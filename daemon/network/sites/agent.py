@@ -120,7 +120,7 @@ class TunnelAgent:
         if inputs_changed := inputs != self._plan_inputs:
             changes = [
                 *((before, None) for before, after in changes if after is None),
-                *((None, e) for e in self.peer_addresses.nodes),
+                *((None, node) for node in self.peer_addresses.nodes),
             ]
         self._plan_inputs = inputs
         rerouted = set()

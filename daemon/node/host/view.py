@@ -47,13 +47,13 @@ class HostView:
             self._put(item)
         for key in state.removed_keys:
             self._remove(key)
-        told = {item.key for item in state.put}.union(state.removed_keys)
-        touched.update(map(kind_of, told))
+        changed_keys = {item.key for item in state.put}.union(state.removed_keys)
+        touched.update(map(kind_of, changed_keys))
         for kind in touched:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
-        self._note_withdrawn(None if state.complete else told)
-        self._note_changed(None if state.complete else told)
+        self._note_withdrawn(None if state.complete else changed_keys)
+        self._note_changed(None if state.complete else changed_keys)
         return touched | {"endpoint"} if self._derive_endpoints() else touched
 
     @property
@@ -75,13 +75,13 @@ class HostView:
             self._note_changed(changed)
         return bool(changed)
 
-    def _note_changed(self, told: set[str] | None) -> None:
-        if told is None:
+    def _note_changed(self, changed_keys: set[str] | None) -> None:
+        if changed_keys is None:
             self.position += 1
             self._changed_keys.clear()
         else:
-            self.position += len(told)
-            self._changed_keys.extend(sorted(told))
+            self.position += len(changed_keys)
+            self._changed_keys.extend(sorted(changed_keys))
 
     def changed_since(self, position: int, kind: str) -> list[str] | None:
         """Returns the keys of `kind` that were put or removed since `position`, or None if any may have been."""
@@ -103,11 +103,11 @@ class HostView:
                 touched.add(kind)
         return touched
 
-    def _note_withdrawn(self, told: set[str] | None) -> None:
+    def _note_withdrawn(self, changed_keys: set[str] | None) -> None:
         """Records the revision at which each local task's endpoint was withdrawn.
 
-        `told` has the keys in the update, or is None for all. One update here may have reached another host as two,
-        the first of which made the endpoint ready, so the latest revision counts.
+        `changed_keys` has the keys in the update, or is None for all. One update here may have reached another host as
+        two, the first of which made the endpoint ready, so the latest revision counts.
         """
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
@@ -115,7 +115,7 @@ class HostView:
             item = self._endpoints.told.get(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
-            elif told is None or key in told or task_id not in self._withdrawn_at:
+            elif changed_keys is None or key in changed_keys or task_id not in self._withdrawn_at:
                 self._withdrawn_at[task_id] = self.revision
         for task_id in self._withdrawn_at.keys() - tasks:
             del self._withdrawn_at[task_id]

@@ -38,13 +38,15 @@ _VULNERABILITIES = (
 )
 
 
-def known_vulnerabilities(program: str, said: str) -> list[Finding]:
-    """Returns findings for the version in `said`, the output of `program --version`; none if it has no version."""
-    match = _VERSION.search(said)
+def known_vulnerabilities(program: str, version_text: str) -> list[Finding]:
+    """Returns findings for the output of `program --version`, or none if it names no version."""
+    match = _VERSION.search(version_text)
     if match is None:
         return []
     version = (int(match[1]), int(match[2]), int(match[3]))
-    open_ones = [hole for hole in _VULNERABILITIES if hole.program == program and not _fixed(hole, version, said)]
+    open_ones = [
+        hole for hole in _VULNERABILITIES if hole.program == program and not _fixed(hole, version, version_text)
+    ]
     if not open_ones:
         return []
     what = "; ".join(f"it {hole.what} ({hole.names})" for hole in open_ones)
@@ -62,9 +64,9 @@ def known_vulnerabilities(program: str, said: str) -> list[Finding]:
     ]
 
 
-def _fixed(hole: _Vulnerability, version: tuple[int, int, int], said: str) -> bool:
+def _fixed(hole: _Vulnerability, version: tuple[int, int, int], version_text: str) -> bool:
     for release, update in hole.debian:
-        if any(found[1] == release and int(found[2]) >= update for found in _DEBIAN.finditer(said)):
+        if any(found[1] == release and int(found[2]) >= update for found in _DEBIAN.finditer(version_text)):
             return True
     of_line = next((fixed for fixed in hole.fixed if fixed[:2] == version[:2]), None)
     return version >= of_line if of_line is not None else version > hole.fixed[-1]

@@ -103,5 +103,5 @@ def is_removal(error: grpc.aio.AioRpcError | Refused) -> bool:
     """Returns whether `error` came from `removed_refusal`."""
     if isinstance(error, Refused):
         return error.code == _REMOVED_CODE
-    told = refusal_code(error) == _REMOVED_CODE or error.details() == _REMOVED_TEXT
-    return told and error.code() is grpc.StatusCode.PERMISSION_DENIED
+    is_removed = refusal_code(error) == _REMOVED_CODE or error.details() == _REMOVED_TEXT
+    return is_removed and error.code() is grpc.StatusCode.PERMISSION_DENIED

@@ -44,7 +44,7 @@ async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Sen
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=method.reply_class.FromString,
         )
-        made: Any = patient(make(**options)) if streams_in else make(asked, **options)
+        call_object: Any = patient(make(**options)) if streams_in else make(asked, **options)
     except grpc.aio.UsageError as error:  # its channel is closed when a host is removed
         raise Refused(GONE, Kind.UNAVAILABLE) from error
     reply = None
@@ -52,18 +52,18 @@ async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Sen
     try:
         async with trio.open_nursery() as nursery:
             if streams_in:
-                nursery.start_soon(_feed, made, asked)
+                nursery.start_soon(_feed, call_object, asked)
             try:
                 if send is None:
-                    reply = await call(made)
+                    reply = await call(call_object)
                 else:
-                    while (message := await call(made.read())) is not grpc.aio.EOF:
+                    while (message := await call(call_object.read())) is not grpc.aio.EOF:
                         await send(message)
             except Exception as error:  # kept from the nursery, which would wrap it
                 failure = error
             nursery.cancel_scope.cancel()
     finally:
-        made.cancel()
+        call_object.cancel()
     if isinstance(failure, ConnectionAbortedError):
         raise Refused(GONE, Kind.UNAVAILABLE) from failure
     if failure is not None:

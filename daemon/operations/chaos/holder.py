@@ -63,8 +63,8 @@ async def hold_fault(holding: FaultResources, duration_ms: int) -> AsyncIterator
     assert process.stdio is not None
     async with process.stdio as pipes:
         try:
-            if (said := await pipes.receive_some()) != _BEGUN:
-                why = said.decode(errors="replace").strip() or "its time or the task's memory ran out"
+            if (answer := await pipes.receive_some()) != _BEGUN:
+                why = answer.decode(errors="replace").strip() or "its time or the task's memory ran out"
                 raise Refused(f"the fault did not begin: {why}", Kind.NOT_POSSIBLE)
             yield process
         finally:

@@ -171,7 +171,7 @@ class LogRelay:
         if self._search is not None:
             ask.search.CopyFrom(request.search)
         lost_s = 0.0
-        said = False
+        is_reported = False
         self._resume(ask, place)
         while True:
             refused, heard = await self._read(task, ask, place, forward_to)
@@ -189,10 +189,10 @@ class LogRelay:
                 return
             if heard:
                 lost_s = 0.0
-                said = False
-            elif lost_s >= OUTAGE_NOTICE_S and not said:
+                is_reported = False
+            elif lost_s >= OUTAGE_NOTICE_S and not is_reported:
                 await forward_to(self._notice(task, f"{refused.message}; the log goes on when its host answers again"))
-                said = True
+                is_reported = True
             await trio.sleep(FOLLOW_POLL_S)
             lost_s += FOLLOW_POLL_S
             self._resume(ask, place)

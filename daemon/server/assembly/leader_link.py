@@ -51,7 +51,7 @@ class LeaderLink:
             self._known,
             lambda: [
                 *places.voters(),
-                *(Leader(e.meta.id, e.address, e.api_port) for e in peer_addresses.relay_reporters()),
+                *(Leader(node.meta.id, node.address, node.api_port) for node in peer_addresses.relay_reporters()),
             ],
             self._wait_changed,
             heartbeat_ms,

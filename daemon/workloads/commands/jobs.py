@@ -107,9 +107,9 @@ def plan_run_once(
 ) -> objects.Service:
     """Creates a one-off job with one task like the service's, but without its ports and routes. Raises Refused."""
     identifier = id_of(request.request_id) if request.request_id else draft.new_id()
-    made = draft.store.get(objects.Service, identifier)
-    if made is not None:  # the answer to the first try was lost
-        return made
+    job = draft.store.get(objects.Service, identifier)
+    if job is not None:  # the answer to the first try was lost
+        return job
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)

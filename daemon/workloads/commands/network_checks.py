@@ -87,8 +87,16 @@ def _host_with(frontends: Sequence[model.Frontend]) -> model.DesiredNetwork:
         SAMPLE_HOST,
         frontends=[replace(frontend, vip=virtual_address(number)) for number, frontend in enumerate(frontends)],
         endpoints=[
-            model.Endpoint(e.task_id, f"{e.task_id}.1", e.service_id, SAMPLE_HOST.node_id, e.address, True, e.networks)
-            for e in tasks
+            model.Endpoint(
+                task.task_id,
+                f"{task.task_id}.1",
+                task.service_id,
+                SAMPLE_HOST.node_id,
+                task.address,
+                True,
+                task.networks,
+            )
+            for task in tasks
         ],
         networks=[
             model.NetworkInfo(network_id, number, network_id, "", "")

@@ -93,7 +93,7 @@ class AppFiles:
         key = (mount.kind, mount.name)
         known = self._versions.get(key)
         if known is None:
-            own = next((one for one in self.prepared if (one.kind, one.meta.name) == key), None)
+            own = next((file for file in self.prepared if (file.kind, file.meta.name) == key), None)
             known = self._versions[key] = self._external(mount) if own is None else self._own(own)
         return known
 
@@ -201,10 +201,10 @@ def plan_create_file(
     if newest is not None:
         prepared.generated = newest.generated
         prepared.outlives_app = newest.outlives_app
-    made = create_version(draft, prepared, newest, newest.app if newest is not None else "")
-    reply.file.CopyFrom(redacted(made))
+    created = create_version(draft, prepared, newest, newest.app if newest is not None else "")
+    reply.file.CopyFrom(redacted(created))
     if newest is not None and not request.keep_services:
-        reply.services.extend(move_services(draft, made, newest.version))
+        reply.services.extend(move_services(draft, created, newest.version))
     return reply
 
 
@@ -219,12 +219,16 @@ def create_version(
     table = unfiltered(draft.store).table(objects.TaskFile)
     if len(table.derived(Groups, _tenant_of).ids.get(tenant, ())) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
-    made = deepcopy(prepared)
-    made.meta.id, made.app, made.fingerprint = draft.new_id(), app, prepared.fingerprint[:FINGERPRINT_BYTES]
-    made.meta.version = 0  # `prepared` may be a stored version
-    made.version = newest.version + 1 if newest is not None else 1
-    draft.create(made)
-    return made
+    new_version = deepcopy(prepared)
+    new_version.meta.id, new_version.app, new_version.fingerprint = (
+        draft.new_id(),
+        app,
+        prepared.fingerprint[:FINGERPRINT_BYTES],
+    )
+    new_version.meta.version = 0  # `prepared` may be a stored version
+    new_version.version = newest.version + 1 if newest is not None else 1
+    draft.create(new_version)
+    return new_version
 
 
 def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:

@@ -97,7 +97,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     check_removable(store, app, store.table(objects.Network).by("app", key))
     if request.volumes:
         check_removable(store, app, store.table(objects.Volume).by("app", key))
-    services = sorted(store.table(objects.Service).by("app", key), key=lambda one: one.meta.name)
+    services = sorted(store.table(objects.Service).by("app", key), key=lambda service: service.meta.name)
     names = [service.meta.name for service in services]
     mark_removing(draft, services)
     if request.volumes:

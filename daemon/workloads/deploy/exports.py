@@ -18,9 +18,9 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
     ask = HostAccess(EXPORT)
     askers = (Requester.deploying(store, tenant, app.name, name) for name in names)
-    if lacking := [asker for asker in askers if not may_export(store, asker)]:
-        problems = [f"  service {requester.service} wants to {ask.description}" for requester in lacking]
-        commands = [f"  {ask.command(requester)}" for requester in lacking]
+    if missing := [asker for asker in askers if not may_export(store, asker)]:
+        problems = [f"  service {requester.service} wants to {ask.description}" for requester in missing]
+        commands = [f"  {ask.command(requester)}" for requester in missing]
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
     services = unfiltered(store).table(objects.Service)

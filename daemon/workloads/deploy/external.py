@@ -79,8 +79,8 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
         there = f"there are {', '.join(known[:NAMES_SHOWN_MAX])}{more}" if known else f"there is no {what} yet"
         keys = ", ".join(f"{what}s.{name}" for name in missing)
         (first, *others) = missing.values()
-        lacking = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
-        problems.append(f"{keys} {lacking} ({there})")
+        complaint = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
+        problems.append(f"{keys} {complaint} ({there})")
         commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}")
     if problems:
         raise Refused(
@@ -97,14 +97,14 @@ def _called(parts: Iterable[Any], tenant: str) -> list[str]:
 
 def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
     """Returns the network or volume of this name. Raises Refused if there are several."""
-    meant = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
-    if len(meant) > 1:
-        owners = names_text(sorted(part.app for part in meant), "apps")
+    matching = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
+    if len(matching) > 1:
+        owners = names_text(sorted(part.app for part in matching), "apps")
         raise Refused(
             f"{what}s.{name}: {owners} have a {what} {wanted!r} each; give one of them a `name` of its own",
             Kind.CONFLICT,
         )
-    return meant[0]
+    return matching[0]
 
 
 def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, wanted: str) -> None:

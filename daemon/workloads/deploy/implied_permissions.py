@@ -71,11 +71,11 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Missi
             if constraints.first_refusal(wanted, node) is None
             and not denied_on_node(node, own, replace(asker, service=service_name), permissions)
         ] or nodes
-    lacking = {ask for node in nodes for ask in denied_on_node(node, asked, asker, permissions)}
+    missing = {ask for node in nodes for ask in denied_on_node(node, asked, asker, permissions)}
     deployed = deployed_specs(store, asker)
     tolerant = name in deployed and not is_strict(store) and not asker.is_strict
     had = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
-    return [MissingPermission(ask, ask in had) for ask in asked if ask in lacking]
+    return [MissingPermission(ask, ask in had) for ask in asked if ask in missing]
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
@@ -95,8 +95,8 @@ def check_debug(store: Store, task: objects.Task) -> None:
     if owner.host_processes and not container.privileged:
         asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
-    if lacking := denied_on_node(node, asked, asker, permissions_of(store)):
-        needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
+    if missing := denied_on_node(node, asked, asker, permissions_of(store)):
+        needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in dict.fromkeys(missing))
         raise Refused(f"the task's host does not let a container for debugging {needed}", Kind.DENIED)
 
 

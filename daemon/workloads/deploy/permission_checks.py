@@ -115,11 +115,11 @@ def _best(
     possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
     found = []
     for node in possible:
-        lacking = denied_on_node(node, asked, asker, permissions)
-        if not lacking:
+        missing = denied_on_node(node, asked, asker, permissions)
+        if not missing:
             return "", []
-        found.append((node.meta.name, lacking))
-    return min(found, key=lambda one: (len(one[1]), one[0]))
+        found.append((node.meta.name, missing))
+    return min(found, key=lambda item: (len(item[1]), item[0]))
 
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:

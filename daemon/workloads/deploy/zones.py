@@ -63,8 +63,8 @@ def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
             require_level(store, SITES_LEVEL, "on_disconnect and replicas_per_zone")
         for volume in named_volumes(spec) if is_kept(spec) else ():
             stored = volume_of(store, tenant, app.name, spec, volume)
-            said = app.volumes[volume] if volume in app.volumes and volume not in spec.external_volumes else stored
-            if said is not None and fails_over(said.storage):
+            declared = app.volumes[volume] if volume in app.volumes and volume not in spec.external_volumes else stored
+            if declared is not None and fails_over(declared.storage):
                 raise Refused(f"service {name}: on_disconnect {why_not_kept(volume)}")
 
 

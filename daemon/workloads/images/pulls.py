@@ -110,10 +110,10 @@ class ImagePulls:
             found = {scope: find_image(store, importer.lookup(store, scope), name) for scope in importer.scopes}
             known = next(filter(None, found.values()), None)
             if not refresh:
-                lacking = tuple(scope for scope, image in found.items() if image is None)
-                if known is not None and not lacking:
+                missing = tuple(scope for scope, image in found.items() if image is None)
+                if known is not None and not missing:
                     return known, True
-                importer = importer._replace(scopes=lacking)
+                importer = importer._replace(scopes=missing)
                 known = None
             check_origin(store, importer.tenant, f"image {text}", repository_of(name))
             try:

@@ -82,15 +82,15 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
     """Yields the folders that no volume uses. They keep their ids, by which a search or `volume adopt` finds them."""
     for node, data in unused_data.all_unused(store):
         find = data.find
-        meant = unused_data.meant_for(store, data)
+        intended = unused_data.meant_for(store, data)
         volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
         while (
             taken := unfiltered(store).get(Volume, volume_id)
         ) is not None and taken.source.volume_id != find.volume_id:
             volume_id = id_of(volume_id)
         volume = Volume(
-            meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(meant or Volume()), format=1),
-            app=(meant or data).app,
+            meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(intended or Volume()), format=1),
+            app=(intended or data).app,
             node_id=node.meta.id,
             pool=find.pool,
             storage=find.storage if find.storage.ByteSize() else None,
@@ -103,6 +103,6 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
             ),
         )
         volume.settings.CopyFrom(settings_of(volume))
-        volume.settings.name = meant.meta.name if meant is not None else data.name or "unknown"
+        volume.settings.name = intended.meta.name if intended is not None else data.name or "unknown"
         if taken is None and would_show(store, volume):
             yield whole_entry(volume)

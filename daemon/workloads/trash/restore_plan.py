@@ -214,7 +214,9 @@ class _Restoring:
         scratch = draft.scratch()
         group = Group(scratch, target, self._nodes)
         beside = {transfer.key for transfer in self._transfers if transfer.source.volume.node_id == source.node_id}
-        if group.why_pinned(False) or any((e.meta.tenant, e.app, e.meta.name) not in beside for e in group.volumes):
+        if group.why_pinned(False) or any(
+            (volume.meta.tenant, volume.app, volume.meta.name) not in beside for volume in group.volumes
+        ):
             return False
         return VolumePlacement(scratch, self._nodes).runs_on(group, source.node_id)
 

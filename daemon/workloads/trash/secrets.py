@@ -62,10 +62,10 @@ def release_secret(draft: Draft, file: TaskFile) -> None:
     """Makes a staged secret the newest version of its name, which its services get through new tasks."""
     present = newest_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
     if present is None or (present.app == file.app and not same_content(present, file)):
-        made = create_version(draft, file, present, file.app)
-        made.in_trash = False
+        created = create_version(draft, file, present, file.app)
+        created.in_trash = False
         if present is not None:
-            move_services(draft, made, present.version)
+            move_services(draft, created, present.version)
 
 
 def _replaces(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType) -> bool:

@@ -36,7 +36,7 @@ def hosts_to_evict_from(nodes: Collection[objects.Node], now_unix_ms: int) -> li
         since_unix_ms = evicting_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
         if since_unix_ms is not None and since_unix_ms + LEAVE_AFTER_MS <= now_unix_ms:
             found.append((since_unix_ms, node.meta.name, node))
-    return [node for _, _, node in sorted(found, key=lambda one: one[:2])]
+    return [node for _, _, node in sorted(found, key=lambda item: item[:2])]
 
 
 def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:

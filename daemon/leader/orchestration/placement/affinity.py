@@ -62,7 +62,7 @@ class AffinityRules:
         self._own_affinities = [
             affinity for affinity in self._affinities if affinity.service and self._of[affinity.service] is own
         ]
-        self._watched = [tasks for tasks in self._of.values() if tasks is not own] + [one.tasks for one in guards]
+        self._watched = [tasks for tasks in self._of.values() if tasks is not own] + [guard.tasks for guard in guards]
         self.about_itself = bool(self._own_affinities or self._per_node_max)
 
     def version(self) -> tuple[int, ...]:

@@ -161,7 +161,9 @@ def _reserved_hosts(
     """Returns the hosts whose `max_replicas_per_node` is used up by members that have their data there, although some
     have no task at the moment. A new member would keep such a one from ever starting again."""
     spec = spec_of(task)
-    if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(e.node_id for e in volumes):
+    if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(
+        volume.node_id for volume in volumes
+    ):
         return ()
     service = draft.get(objects.Service, task.service_id)
     stem = volumes[0].meta.name.rpartition(".")[0]

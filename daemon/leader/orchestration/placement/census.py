@@ -39,9 +39,14 @@ class Ledger:
         for task, sign in ((before, -1), (after, 1)):
             if task is None or not (node_id := task.node_id):
                 continue
-            one = _taken_by(task)
+            amount = _taken_by(task)
             was = self._taken.pop(node_id, (0, 0, 0, 0))
-            now = (was[0] + sign * one[0], was[1] + sign * one[1], was[2] + sign * one[2], was[3] + sign * one[3])
+            now = (
+                was[0] + sign * amount[0],
+                was[1] + sign * amount[1],
+                was[2] + sign * amount[2],
+                was[3] + sign * amount[3],
+            )
             if any(now):
                 self._taken[node_id] = now
             if node_id in self._table.index:

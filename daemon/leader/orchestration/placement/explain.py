@@ -136,8 +136,8 @@ def _stopped_before(draft: Draft, task: objects.Task) -> str:
     last = max(before, key=age_key, default=None)
     if last is None or not last.HasField("preempted"):
         return ""
-    made = last.preempted
-    return f"; the task before it was stopped for {made.task} (priority {made.priority} over {made.own_priority})"
+    cause = last.preempted
+    return f"; the task before it was stopped for {cause.task} (priority {cause.priority} over {cause.own_priority})"
 
 
 def _examine(scheduler: Scheduler, candidate: Candidate, entry: why_pb2.WhyTask) -> None:

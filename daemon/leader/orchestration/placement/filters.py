@@ -90,16 +90,16 @@ def fixed_filters(
     filters = [_constraint_filter(hosts, constraint) for constraint in wanted]
     column, values = hosts.column("availability", availability_refusals)
     occurring = {refusal for refusals in values for refusal in refusals}
-    for refusal in sorted(occurring, key=lambda one: (AVAILABILITY_ORDER.get(one.kind, 9), one.kind)):
+    for refusal in sorted(occurring, key=lambda condition: (AVAILABILITY_ORDER.get(condition.kind, 9), condition.kind)):
         has = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
         filters.append(Filter(refusal, has[column]))
     for need in needs:
-        column, lacking = hosts.column(f"lacks {need}", partial(_lacks, need))
-        if True in lacking:
-            filters.append(Filter(LACKING[need], column == lacking.index(True)))
+        column, is_missing = hosts.column(f"lacks {need}", partial(_lacks, need))
+        if True in is_missing:
+            filters.append(Filter(LACKING[need], column == is_missing.index(True)))
     if image.architecture:
         filters += _architecture_filters(hosts, image.architecture)
-    return [one for one in filters if one.refuses.any()]
+    return [host_filter for host_filter in filters if host_filter.refuses.any()]
 
 
 def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
@@ -174,14 +174,14 @@ def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
         return "no host fits: the cluster has none", ()
     left = np.ones(hosts.count, dtype=np.bool_)
     groups: dict[str, tuple[Refusal, Flags, int | None]] = {}
-    for one in filters:
-        here = one.refuses & left
+    for host_filter in filters:
+        here = host_filter.refuses & left
         if not here.any():
             continue
         left &= ~here
-        best = None if one.free is None else max(int(one.free[here].max()), 0)
-        _, before, _ = groups.get(one.refusal.kind, (one.refusal, here, None))
-        groups[one.refusal.kind] = (one.refusal, here | before, best)
+        best = None if host_filter.free is None else max(int(host_filter.free[here].max()), 0)
+        _, before, _ = groups.get(host_filter.refusal.kind, (host_filter.refusal, here, None))
+        groups[host_filter.refusal.kind] = (host_filter.refusal, here | before, best)
     parts = []
     for kind, (refusal, here, best) in groups.items():
         count = int(here.sum())
@@ -262,19 +262,19 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
     by_kind: dict[str, list[int]] = {}
     for number, request in enumerate(requests):
         by_kind.setdefault(request.kind, []).append(number)
-    lacking = np.zeros(hosts.count, dtype=np.bool_)
+    is_missing = np.zeros(hosts.count, dtype=np.bool_)
     for numbers in by_kind.values():
         of_kind = [requests[number] for number in numbers]
         lacks = _lacking(hosts, of_kind)
         yield _filter(of_kind, lacks)
-        lacking |= lacks
+        is_missing |= lacks
     if len(by_kind) > 1:  # devices of two kinds may be the same thing
-        together = _lacking(hosts, requests) & ~lacking
+        together = _lacking(hosts, requests) & ~is_missing
         yield _filter(requests, together)
-        lacking |= together
+        is_missing |= together
     held = np.zeros(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
-        held[row] = not lacking[row] and hosts.devices.allot(row, requests) is None
+        held[row] = not is_missing[row] and hosts.devices.allot(row, requests) is None
     reason = f"have {_asked(requests)} left, as tasks hold them"
     refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _REMEDY, hindrance=DEVICES_HELD)
     yield Filter(refusal, held, room=True, told=lambda row: _with_holders(hosts, row, requests, refusal, tenant))
@@ -338,9 +338,9 @@ def permission_filters(
         return
     asker = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
     key = (*asked, asker, *(permission.SerializeToString(deterministic=True) for permission in permissions))
-    column, lacking = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
-    for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
-        refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]
+    column, is_missing = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
+    for ask in dict.fromkeys(ask for refused in is_missing for ask in asked if ask in refused):
+        refuses = np.array([ask in refused for refused in is_missing], dtype=np.bool_)[column]
         reason = f"let it {ask.description}"
         remedy = f"`{ask.command(asker, '{host}')}`"
         yield Filter(Refusal(reason, f"does not {reason}", f"do not {reason}", remedy), refuses)

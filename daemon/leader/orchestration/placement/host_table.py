@@ -53,8 +53,8 @@ class HostTable:
             if len(self._made) >= KEPT_MAX:
                 self._made.clear()
             self._made[key] = make()
-        made: V = self._made[key]
-        return made
+        cached: V = self._made[key]
+        return cached
 
 
 def _name(node: objects.Node) -> tuple[str, str]:

@@ -130,7 +130,7 @@ class Hosts:
 
         def make() -> Flags:
             column, values = self.column(constraint.key, lambda node: values_of(constraint.key, node))
-            return np.array([constraint.accepts(one) for one in values], dtype=np.bool_)[column]
+            return np.array([constraint.accepts(value) for value in values], dtype=np.bool_)[column]
 
         return self._table.once(constraint, make)
 

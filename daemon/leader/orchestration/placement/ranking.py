@@ -97,8 +97,8 @@ class HostRanking:
         self._seen, self._own_seen, self._built_at = len(self._log), len(own.log), rules.version()
         self._own_at_build = self._own_seen
         fits = self._allowed.copy()
-        for one in self._filters():
-            fits &= ~one.refuses
+        for host_filter in self._filters():
+            fits &= ~host_filter.refuses
         fields: list[tuple[Numbers, int]] = []
         failures = hosts.zeros() if own.failures is None else own.failures // FAILURES_TOLERATED
         fields.append((np.minimum(failures, (1 << FAILURE_BITS) - 1), FAILURE_BITS))

@@ -199,9 +199,9 @@ class Scheduler:
         except Refused:
             return fits
         fits[slice(None) if tied is None else tied] = True
-        for one in filters:
-            if with_room or not one.room:
-                fits &= ~one.refuses
+        for host_filter in filters:
+            if with_room or not host_filter.room:
+                fits &= ~host_filter.refuses
         return fits
 
     def examine(
@@ -215,7 +215,7 @@ class Scheduler:
         filters = self._filters(candidate.task, self._fixed_of(candidate))
         found = []
         for host in range(self.hosts.count) if among is None else map(self.hosts.index.__getitem__, among):
-            refusals = list(dict.fromkeys(one.of(host) for one in filters if one.refuses[host]))
+            refusals = list(dict.fromkeys(host_filter.of(host) for host_filter in filters if host_filter.refuses[host]))
             if candidate.node_id and host != tied:
                 refusals.insert(0, Refusal("other", "has a task of its own", "have tasks of their own"))
             elif tied is not None and host != tied:
@@ -280,8 +280,8 @@ class Scheduler:
             filters += permission_filters(self.hosts, task, self._permissions, task.meta.tenant in self._isolated)
             filters += volume_filters(self.hosts, candidate.barred)
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
-            for one in filters:
-                allowed &= ~one.refuses
+            for host_filter in filters:
+                allowed &= ~host_filter.refuses
             known = self._fixed[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
         return known
 
@@ -298,7 +298,7 @@ class Scheduler:
 
     def _tied_place(self, task: objects.Task, fixed: FixedFilters, host: int) -> int | None:
         if not fixed.allowed[host] or any(
-            one.refuses[host] for one in self._dynamic_filters(task, self._where.rules(task))
+            host_filter.refuses[host] for host_filter in self._dynamic_filters(task, self._where.rules(task))
         ):
             return None
         return host
@@ -370,7 +370,9 @@ class Scheduler:
         task = candidate.task
         if tied is not None:
             name = self.hosts.nodes[tied].meta.name
-            refusal = next(one.of(tied) for one in self._filters(task, fixed) if one.refuses[tied])
+            refusal = next(
+                host_filter.of(tied) for host_filter in self._filters(task, fixed) if host_filter.refuses[tied]
+            )
             hindrances = (refusal.hindrance,) if refusal.hindrance else ()
             if candidate.node_id:
                 return f"{name}, which it is for, {refusal.verb_one}", hindrances
@@ -381,11 +383,11 @@ class Scheduler:
         slot = task.slot if spec_of(task).HasField("placement") else 0  # else all its tasks are refused alike
         version = (task.service_id, task.generation, candidate.image.manifest_digest)
         key = (*version, slot, task.zone, *asked, candidate.barred)
-        placed, said = self._explanations.get(key, (-1, ("", ())))
+        placed, explanation = self._explanations.get(key, (-1, ("", ())))
         if placed != len(self._log):
-            said = explain(self.hosts, self._filters(task, fixed))
-            self._explanations[key] = (len(self._log), said)
-        return said
+            explanation = explain(self.hosts, self._filters(task, fixed))
+            self._explanations[key] = (len(self._log), explanation)
+        return explanation
 
     def _volumes_text(self, candidate: Candidate) -> str:
         return names_text([volume.meta.name for volume in candidate.volumes if volume.node_id], "volumes")

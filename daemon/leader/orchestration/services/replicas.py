@@ -649,7 +649,7 @@ def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, obj
     """Returns whether the new task waits for a host-mode port that stopping the old task would free."""
     if not hindered_by(newest, PORT_TAKEN) or _draining(old, nodes):
         return False
-    return any(clash(one, other) for one in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
+    return any(clash(port, other) for port in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
 
 
 def _may_hold_address(slots: Slots, old: objects.Task, newest: objects.Task) -> bool:

@@ -133,10 +133,12 @@ def find_revision(service: objects.Service, number: int = 0) -> objects.Revision
     raise Refused(f"{name} has no earlier revision that worked, so there is nothing to go back to", Kind.NOT_POSSIBLE)
 
 
-def same_tasks(one: objects.Revision | objects.Task, service: objects.Service) -> bool:
+def same_tasks(version: objects.Revision | objects.Task, service: objects.Service) -> bool:
     """Returns whether the task, or the tasks of the revision, match what the service would create now."""
-    spec = spec_of_slot(service.spec, one.slot) if isinstance(one, objects.Task) else service.spec
-    return one.image_digest == service.image_digest and task_relevant_spec(spec_of_any(one)) == task_relevant_spec(spec)
+    spec = spec_of_slot(service.spec, version.slot) if isinstance(version, objects.Task) else service.spec
+    return version.image_digest == service.image_digest and task_relevant_spec(
+        spec_of_any(version)
+    ) == task_relevant_spec(spec)
 
 
 def plan_revert(

@@ -40,7 +40,9 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
     store = draft.store
     staying = set[str]()
     changed = cache(
-        lambda: {one for service in draft.changed(objects.Service).values() if service for one in files_of(service)}
+        lambda: {
+            file_id for service in draft.changed(objects.Service).values() if service for file_id in files_of(service)
+        }
     )
 
     def remove(identifier: str) -> None:

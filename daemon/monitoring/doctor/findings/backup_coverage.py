@@ -119,7 +119,10 @@ def _live_copies(
         if has_dump(spec.backup) or not is_database(spec.container.image):
             continue
         written = (mount for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME and not mount.read_only)
-        keys = (spec.external_volumes.get(e.source) or (tenant_of(service), service.app, e.source) for e in written)
+        keys = (
+            spec.external_volumes.get(mount.source) or (tenant_of(service), service.app, mount.source)
+            for mount in written
+        )
         if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
             message = (
                 f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "

@@ -99,11 +99,11 @@ def _no_address(walk: HopRecorder, where: str, target: Target, code: str, policy
     elif target.kind == SERVICE and not target.backends:
         walk.fail("name", where, f"{target.name} has no address: {_unready(target)}", _unready_advice(target))
     elif target.kind == NAME:
-        meant = f"; did you mean {' or '.join(target.similar)}?" if target.similar else ""
+        hint = f"; did you mean {' or '.join(target.similar)}?" if target.similar else ""
         walk.fail(
             "name",
             where,
-            f"there is no name {target.name} ({code}){meant}",
+            f"there is no name {target.name} ({code}){hint}",
             "`fairway ls` and `fairway show` list services; names from outside must exist in DNS",
         )
     else:

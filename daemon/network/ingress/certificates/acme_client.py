@@ -219,13 +219,13 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
                     network.session.mount("https://", _PrivateCa(authority.name))
                 yield client.ClientV2(client.ClientV2.get_directory(issuer.directory, network), network), network
         except errors.ValidationError as error:
-            said = [
+            details = [
                 challenge.error.detail
-                for one in error.failed_authzrs
-                for challenge in one.body.challenges
+                for authorization in error.failed_authzrs
+                for challenge in authorization.body.challenges
                 if challenge.error
             ]
-            raise Refused(f"the challenge failed: {'; '.join(map(str, said))}", Kind.NOT_POSSIBLE) from error
+            raise Refused(f"the challenge failed: {'; '.join(map(str, details))}", Kind.NOT_POSSIBLE) from error
         except errors.TimeoutError as error:
             problem = f"{issuer.directory} did not complete the order within {STEP_S_MAX // 60} minutes"
             raise Refused(problem, Kind.UNAVAILABLE) from error

@@ -35,8 +35,8 @@ def usable_keys(text: str) -> str:
         raise ValueError('it is not a JSON Web Key Set: {"keys": [...]}')
     found = set()
     for signing_key in signing_keys({"keys": [_in_base64url(entry) for entry in given["keys"][:KEYS_MAX]]}):
-        said = signing_key.as_dict(private=False)
-        key = {name: said[name] for name in ("kty", "kid", "alg", *_PUBLIC[signing_key.key_type]) if name in said}
+        fields = signing_key.as_dict(private=False)
+        key = {name: fields[name] for name in ("kty", "kid", "alg", *_PUBLIC[signing_key.key_type]) if name in fields}
         allowed = _ALGORITHMS.get(str(key["crv"]) if "crv" in key else None, ())
         if isinstance(signing_key, RSAKey):
             numbers = signing_key.public_key.public_numbers()

@@ -45,13 +45,13 @@ def restore_plan(
     replaced_names = sorted(other.meta.name for other in replaced)
     others = sorted(other.meta.name for other in store.table(objects.Node))
     plan = control.DisasterPlan(revision=header.revision, dropped_nodes=replaced_names, rehearsal=rehearsal)
-    made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_unix_ms / 1000))
+    created = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_unix_ms / 1000))
     plan.kept.append(
-        f"The cluster {header.cluster_name} as it was at {made}: revision {header.revision}, {_contents(store)}."
+        f"The cluster {header.cluster_name} as it was at {created}: revision {header.revision}, {_contents(store)}."
     )
     plan.kept.append("Its certificate authority: certificates of its hosts and operators stay valid.")
     plan.kept.append(f"{node.meta.name} ({node.address}) is its only voter.")
-    plan.lost.append(f"Everything that was changed after {made}.")
+    plan.lost.append(f"Everything that was changed after {created}.")
     plan.next.extend(_ACCESS_STEPS)
     if replaced_names:
         plan.lost.append(f"{_names(replaced_names)}: this host takes its name or address and stands in its place.")

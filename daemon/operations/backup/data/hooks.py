@@ -168,7 +168,7 @@ class Hooks:
     ) -> None:
         """Runs a hook, sending its standard output to `write`. `feed` writes its input; if that fails, the command
         is killed and never sees end-of-file."""
-        said = b""
+        output = b""
         fed = feed is None
         sending = False
         code = None
@@ -210,7 +210,7 @@ class Hooks:
                     if write is not None and stream == "stdout":
                         await write(data)
                     else:
-                        said = (said + data)[-OUTPUT_BYTES_MAX:]
+                        output = (output + data)[-OUTPUT_BYTES_MAX:]
                 code = await session.wait()
             except Exception as error:  # kept from the nursery, which would wrap it
                 failure = error
@@ -219,7 +219,7 @@ class Hooks:
         if failure is not None:
             raise failure
         if code:
-            raise StorageFailure(f"the {name} command ended with exit code {code}: {_cause(said)}".removesuffix(": "))
+            raise StorageFailure(f"the {name} command ended with exit code {code}: {_cause(output)}".removesuffix(": "))
         if not fed:
             raise StorageFailure(f"the {name} command ended before it had read the whole backup")
 

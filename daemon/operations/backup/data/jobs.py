@@ -49,9 +49,9 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
     for service, _ in users_of(Draft(store, 0, str), volume):
         name = service.spec.backup.volume
         mounts = mounts_of(store, service, volume)
-        meant = [mount for mount in mounts if not name or mount.source in (name, f"{name}.{slot}")]
-        if service.spec.HasField("backup") and meant:
-            mount = min(meant, key=lambda mount: len(mount.subpath))
+        matching = [mount for mount in mounts if not name or mount.source in (name, f"{name}.{slot}")]
+        if service.spec.HasField("backup") and matching:
+            mount = min(matching, key=lambda mount: len(mount.subpath))
             hooks = with_commands(service.spec.backup, service.spec.container, mount.target)
             for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):  # it dumps only what it sees
                 hooks.exclude[index] = posixpath.normpath(posixpath.join(mount.subpath, hooks.exclude[index]))

@@ -222,16 +222,16 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
 def _compare_size(volume: Volume, run: BackupRun) -> None:
     """Compares a new backup with the last one of full size. Changes both arguments in place."""
     status = volume.backup_status
-    made = run.result.snapshot
+    snapshot = run.result.snapshot
     before = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
     if not status.HasField("before_shrinking"):  # earlier versions did not note the size in the snapshot
         before.bytes = status.good.bytes
         before.files = status.good.files
-    made.shrunk = not run.accept_size and before.target == made.target and has_shrunk(made, before)
+    snapshot.shrunk = not run.accept_size and before.target == snapshot.target and has_shrunk(snapshot, before)
     status.ClearField("before_shrinking")
-    if made.shrunk:
+    if snapshot.shrunk:
         status.before_shrinking.CopyFrom(before)
-        run.result.warnings.append("; ".join(format_shrinking(volume, made)))
+        run.result.warnings.append("; ".join(format_shrinking(volume, snapshot)))
 
 
 def _schedule_state_backup(draft: Draft, name: str, first: bool) -> None:

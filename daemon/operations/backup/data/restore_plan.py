@@ -144,8 +144,8 @@ def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
 def waiting_volumes(store: Store) -> list[Volume]:
     """Returns the volumes that `restore --all` applies to."""
     nodes = store.table(Node).by_id()
-    lacking = (volume for volume in store.table(Volume) if lacks_data(volume) or is_orphaned(volume, nodes))
-    return sorted((volume for volume in lacking if not is_running(volume)), key=full_name)
+    without_data = (volume for volume in store.table(Volume) if lacks_data(volume) or is_orphaned(volume, nodes))
+    return sorted((volume for volume in without_data if not is_running(volume)), key=full_name)
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:

@@ -198,4 +198,6 @@ def _is_short(usage: DiskUsage) -> bool:
 def _lacked_space(work: BackupContext, error: Exception) -> bool:
     if isinstance(error, Refused) and error.kind is Kind.EXHAUSTED:
         return True
-    return work.progress.short_of_space and not any(isinstance(e, ResticFailure) for e in (error, error.__cause__))
+    return work.progress.short_of_space and not any(
+        isinstance(cause, ResticFailure) for cause in (error, error.__cause__)
+    )

@@ -72,7 +72,7 @@ class StateWriter:
         """Backs up the images and the state. If no host has an image, the run fails, but the state is still stored."""
         labels = deepcopy(labels)
         zone = target.policy.time_zone
-        lacking = []
+        missing = []
         mark_damaged(snapshots := await repository.snapshots(), target)
         whole = (snapshot for snapshot in snapshots if snapshot.kind == IMAGE and not snapshot.damaged)
         stored = {backup.images[0] for backup in whole if backup.cluster_id == labels.cluster_id}
@@ -89,12 +89,12 @@ class StateWriter:
                     await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)
                 labels.images.append(digest)
             except (TaskFailure, RuntimeFailure):
-                lacking.append(name)
+                missing.append(name)
         labels.kind = STATE
         tell = enter_phase(progress, "copying the state")
         result = await repository.back_up_stream(STATE_FILE, partial(self._state, password), labels, zone, tell)
-        if lacking:
-            result.error = f"no host has {names_text(lacking, 'images')}; load or remove each. The rest is backed up"
+        if missing:
+            result.error = f"no host has {names_text(missing, 'images')}; load or remove each. The rest is backed up"
         return result
 
     async def _state(self, password: str, write: Write) -> None:

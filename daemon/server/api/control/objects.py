@@ -37,20 +37,20 @@ class ControlObjects:
         row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
         if row is None:
             raise Refused(f"one object is needed, of {_kind_names()}")
-        made: Any = given[0][1]
+        created_object: Any = given[0][1]
         form = form_of(row.form)
-        if problems := form.problems(made):
-            raise Refused(f"{row.word} {made.meta.name}: {'; '.join(map(str, problems))}")
-        form.settle(made)
-        if isinstance(made, Webhook):
-            made.confined = call.is_for_tenant
-        made.meta.id = new_id()
-        made.meta.tenant = call.tenant
-        made.meta.format = 1
-        seal_fields(call.identity, made)
-        await call.commit(lambda draft: plan_create(draft, row, made))
+        if problems := form.problems(created_object):
+            raise Refused(f"{row.word} {created_object.meta.name}: {'; '.join(map(str, problems))}")
+        form.settle(created_object)
+        if isinstance(created_object, Webhook):
+            created_object.confined = call.is_for_tenant
+        created_object.meta.id = new_id()
+        created_object.meta.tenant = call.tenant
+        created_object.meta.format = 1
+        seal_fields(call.identity, created_object)
+        await call.commit(lambda draft: plan_create(draft, row, created_object))
         reply = control.CreateObjectReply()
-        getattr(reply.object, row.plural).append(without_secrets(made))
+        getattr(reply.object, row.plural).append(without_secrets(created_object))
         return reply
 
     async def remove_object(self, request: control.RemoveObjectRequest, call: Call) -> control.RemoveObjectReply:
@@ -61,31 +61,33 @@ class ControlObjects:
         return control.RemoveObjectReply()
 
 
-def plan_create(draft: Draft, row: Stored, made: Any) -> None:
+def plan_create(draft: Draft, row: Stored, created_object: Any) -> None:
     """Creates the object. Raises Refused (CONFLICT, EXHAUSTED)."""
     store = draft.store
     table: list[Any] = list(store.table(_kind(row).message))
-    if any(existing.meta.name == made.meta.name for existing in table):
-        raise Refused(f"there is {with_article(row.word)} {made.meta.name} already; remove it first", Kind.CONFLICT)
-    if not _has_own_limit(made) and sum(not _has_own_limit(existing) for existing in table) >= OBJECTS_MAX:
+    if any(existing.meta.name == created_object.meta.name for existing in table):
+        raise Refused(
+            f"there is {with_article(row.word)} {created_object.meta.name} already; remove it first", Kind.CONFLICT
+        )
+    if not _has_own_limit(created_object) and sum(not _has_own_limit(existing) for existing in table) >= OBJECTS_MAX:
         raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
-    if isinstance(made, Webhook):
-        plan_webhook(draft, made)
+    if isinstance(created_object, Webhook):
+        plan_webhook(draft, created_object)
         return
-    require_level(store, form_of(row.form).level(made), "these options")
-    if isinstance(made, ClusterAddress):
-        check_new_address(store, made)
-    if isinstance(made, Fault):
-        service = lookup.find_service(store, made.service)
+    require_level(store, form_of(row.form).level(created_object), "these options")
+    if isinstance(created_object, ClusterAddress):
+        check_new_address(store, created_object)
+    if isinstance(created_object, Fault):
+        service = lookup.find_service(store, created_object.service)
         if not service.spec.http.routes and not (service.spec.http.HasField("mesh") and service.spec.http.port):
-            raise Refused(f"{made.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
-        made.service_id = service.meta.id
-        made.app = service.app
-        if made.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
+            raise Refused(f"{created_object.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
+        created_object.service_id = service.meta.id
+        created_object.app = service.app
+        if created_object.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
             draft.require_feature_level(ACCESS_LEVEL)
-            draft.create(made)
+            draft.create(created_object)
             return
-    draft.create(made)
+    draft.create(created_object)
 
 
 def plan_remove(draft: Draft, row: Stored, name: str) -> None:
