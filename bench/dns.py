@@ -86,7 +86,7 @@ def _one_round(found: Results, server: Server, wire: Wire, questions: Path, seco
 
 def _ask(wire: Wire, questions: Path, options: list[str]) -> Load:
     """Runs all clients at once. The first also reports the latency of each query."""
-    tree = debian_packages.unpacked("dnsperf", ["dnsperf"])
+    tree = debian_packages.unpack_packages("dnsperf", ["dnsperf"])
     environment = dict(os.environ, LD_LIBRARY_PATH=libraries_of(tree))
     program = [str(tree / "usr/bin/dnsperf"), "-s", GATEWAY_ADDRESS, "-d", str(questions), "-c1", "-T1", *options]
     texts = []

@@ -102,7 +102,7 @@ def _fairway(folder: Path) -> tuple[list[str], str]:
 
 
 def _dnsmasq(folder: Path) -> tuple[list[str], str]:
-    tree = debian_packages.unpacked("dnsmasq", ["dnsmasq-base"])
+    tree = debian_packages.unpack_packages("dnsmasq", ["dnsmasq-base"])
     hosts = "".join(f"{address} {name}\n" for name, address in names.records())
     (folder / "hosts").write_text(hosts)
     settings = [
@@ -124,7 +124,7 @@ def _dnsmasq(folder: Path) -> tuple[list[str], str]:
 
 
 def _unbound(folder: Path) -> tuple[list[str], str]:
-    tree = debian_packages.unpacked("unbound", ["unbound"])
+    tree = debian_packages.unpack_packages("unbound", ["unbound"])
     lines = [
         "server:",
         f"interface: {GATEWAY_ADDRESS}",

@@ -54,7 +54,7 @@ class Dockerd:
         self.folder = Path(tempfile.mkdtemp(prefix="fairway-docker-", dir="/var/tmp"))
         self.socket = self.folder / "docker.sock"
         self._cgroup = f"/{self.folder.name}"
-        self._tree = debian_packages.unpacked("docker", ["docker.io", "iptables", "tini"])
+        self._tree = debian_packages.unpack_packages("docker", ["docker.io", "iptables", "tini"])
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:

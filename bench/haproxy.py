@@ -36,7 +36,7 @@ class HaProxy:
         self._lab = lab
         self._host = host
         self._port = port
-        self._tree = debian_packages.unpacked("haproxy", ["haproxy"])
+        self._tree = debian_packages.unpack_packages("haproxy", ["haproxy"])
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-haproxy-"))
         servers = "".join(f"    server s{number} {backend}:{port}\n" for number, backend in enumerate(backends))
         (self._folder / "haproxy.cfg").write_text(_SETTINGS.format(address=address, port=port) + servers)

@@ -20,7 +20,7 @@ from bench.programs import wait
 from bench.size import sized
 from bench.table import Report, Row, quotient
 from lab.cluster import Lab
-from lab.debian_packages import library_folders, unpacked
+from lab.debian_packages import library_folders, unpack_packages
 from lab.images import base_root
 from lab.layout import LabError
 
@@ -108,7 +108,7 @@ def _ends(side: FairwaySide) -> tuple[End, End]:
 
 
 def _iperf() -> list[str]:
-    tree = unpacked("iperf3", ["iperf3", "libiperf0", "libsctp1"], with_libraries=False)
+    tree = unpack_packages("iperf3", ["iperf3", "libiperf0", "libsctp1"], with_libraries=False)
     return ["env", f"LD_LIBRARY_PATH={':'.join(map(str, library_folders(tree)))}", str(tree / "usr/bin/iperf3")]
 
 

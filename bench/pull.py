@@ -121,7 +121,7 @@ def registry(folder: Path, address: str, within: Within = list) -> Iterator[Regi
         "http": {"addr": address},
     }
     (folder / "config.json").write_text(json.dumps(config))
-    package = debian_packages.unpacked("docker-registry", ["docker-registry"], with_libraries=False)
+    package = debian_packages.unpack_packages("docker-registry", ["docker-registry"], with_libraries=False)
     argv = [str(package / "usr/bin/docker-registry"), "serve", str(folder / "config.json")]
     host, _, port = address.rpartition(":")
     listens = within(["bash", "-c", f"</dev/tcp/{host}/{port}"])

@@ -143,12 +143,14 @@ def _refuse(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
     hint = foreign_words.option_hint(command, name)
     if not hint:
         known = [entry for entry in catalogue.COMMANDS if entry.path == command]
-        near = _nearest(name, [word for entry in known for option in options_of(entry) for word in _shown(option)])
+        near = _nearest(
+            name, [word for entry in known for option in options_of(entry) for word in _visible_names(option)]
+        )
         hint = f"did you mean {near}?" if near else ""
     _fail(f"{command} has no option {name}" + (f": {hint}" if hint else ""), parser.prog)
 
 
-def _shown(option: Option) -> Sequence[str]:
+def _visible_names(option: Option) -> Sequence[str]:
     return () if option.hidden else [name for name in option.names if name.startswith("--")]
 
 

@@ -42,13 +42,13 @@ class Boundary:
 
     def __init__(self, environment: Mapping[str, str], allowed: Sequence[str] = ()) -> None:
         self._environment = environment
-        self._allowed = [_real(path) for path in (*allowed, os.devnull)]
-        self._project = _real(".")
+        self._allowed = [_real_path(path) for path in (*allowed, os.devnull)]
+        self._project = _real_path(".")
         self._private: dict[Path, str] | None = None
         self.crossings: list[str] = []  # a line for each read outside the project and `allowed`
 
     def set_project(self, folder: str) -> None:
-        self._project = _real(folder)
+        self._project = _real_path(folder)
         self._private = None
 
     def quiet(self) -> Boundary:
@@ -63,7 +63,7 @@ class Boundary:
         `key` is the Compose key that names the path. `filtered` means that an ignore file may exclude parts of the
         folder. Raises Forbidden for credentials and daemon state.
         """
-        real = _real(path)
+        real = _real_path(path)
         if not os.path.exists(real):  # noqa: PTH110 - Path.exists raises for a folder that may not be searched
             return
         if real.is_relative_to("/proc") and real.name == "environ":
@@ -87,25 +87,25 @@ class Boundary:
 
         A folder that contains the project cannot be forbidden as a whole, so only its sensitive parts are.
         """
-        for folder in map(_real, _context_folders(self._environment)):
+        for folder in map(_real_path, _context_folders(self._environment)):
             if not (folder.is_relative_to(self._project) or self._project.is_relative_to(folder)):
-                yield from _existing(_CONTEXTS, folder)
+                yield from _existing_paths(_CONTEXTS, folder)
             with contextlib.suppress(OSError):
                 keys = (key.parent for key in folder.glob("*/key.pem") if key.parent != self._project)
-                yield from _existing(_CONTEXTS, folder / "contexts.json", *keys)
+                yield from _existing_paths(_CONTEXTS, folder / "contexts.json", *keys)
         if file := self._environment.get("FAIRWAY_ID_TOKEN_FILE"):
-            yield from _existing(_OWN, Path(file))
-        for folder in map(_real, _daemon_folders()):
+            yield from _existing_paths(_OWN, Path(file))
+        for folder in map(_real_path, _daemon_folders()):
             parts = [folder / "identity", folder / "raft"] if self._project.is_relative_to(folder) else [folder]
-            yield from _existing(_STATE, *parts)
+            yield from _existing_paths(_STATE, *parts)
 
 
-def _real(path: str | Path) -> Path:
+def _real_path(path: str | Path) -> Path:
     return Path(os.path.realpath(str(path).partition("\0")[0]))
 
 
-def _existing(what: str, *paths: Path) -> Iterator[tuple[Path, str]]:
-    return ((_real(path), what) for path in paths if os.path.lexists(path))
+def _existing_paths(what: str, *paths: Path) -> Iterator[tuple[Path, str]]:
+    return ((_real_path(path), what) for path in paths if os.path.lexists(path))
 
 
 def _context_folders(environment: Mapping[str, str]) -> Iterator[Path]:

@@ -24,7 +24,7 @@ def is_file_name(name: str) -> bool:
 
 def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
     """Loads the given Compose files, or else the default ones, and prints any warnings."""
-    return _warned(_read(lambda: model.load(paths, os.environ, choices)))
+    return _print_warnings(_read(lambda: model.load(paths, os.environ, choices)))
 
 
 def read_project(options: argparse.Namespace, region: str = "", services: Sequence[str] = ()) -> project.Project:
@@ -42,7 +42,7 @@ def read_project(options: argparse.Namespace, region: str = "", services: Sequen
         enabled=services,
     )
     paths = [*(name for name in options.file if name not in services), *options.files]
-    loaded = _warned(_read(lambda: project.load(paths, os.environ, choices)))
+    loaded = _print_warnings(_read(lambda: project.load(paths, os.environ, choices)))
     options.about = loaded.spec.name
     return loaded
 
@@ -84,7 +84,7 @@ def _read(load: Callable[[], T]) -> T:
 Read = TypeVar("Read", model.Model, project.Project)
 
 
-def _warned(read: Read) -> Read:
+def _print_warnings(read: Read) -> Read:
     for warning in read.warnings:
         print(f"warning: {warning}", file=sys.stderr)
     return read

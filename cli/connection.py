@@ -387,7 +387,7 @@ class Cluster:
                 reply = _get_context(target, place, channel)
                 if reply.new_ca_due and renews and target.folder is not None:
                     with contextlib.closing(channel):
-                        pem = ca_rotation.renewed(target.folder, target.context, target.pem, channel)
+                        pem = ca_rotation.renew_certificate(target.folder, target.context, target.pem, channel)
                     self.target = replace(target, pem=pem)
                     return self._open_best(operation, places, False)
                 if reply.has_leader:

@@ -46,7 +46,7 @@ class ContainerdImage:
         options = [("grpc.max_receive_message_length", MESSAGE_BYTES_MAX)]
         self._channel = grpc.insecure_channel(f"unix:{socket}", options=options)
         try:
-            found = self._found(text, namespace)
+            found = self._find_image(text, namespace)
         except BaseException:
             close_channel(self._channel)
             raise
@@ -85,7 +85,7 @@ class ContainerdImage:
             yield bytes(-size_bytes % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
 
-    def _found(self, text: str, namespace: str) -> api.Image:
+    def _find_image(self, text: str, namespace: str) -> api.Image:
         method = self._channel.unary_unary(
             "/containerd.services.images.v1.Images/List",
             request_serializer=api.ListImagesRequest.SerializeToString,

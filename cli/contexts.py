@@ -124,7 +124,7 @@ def _wait_for_lock(descriptor: int, folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def _changing(folder: Path) -> Iterator[Contexts]:
+def _edit_contexts(folder: Path) -> Iterator[Contexts]:
     """Locks the contexts and reads them again, since another command may have changed them."""
     _make_private_folder(folder)
     with locked(folder):
@@ -133,14 +133,14 @@ def _changing(folder: Path) -> Iterator[Contexts]:
 
 def use(contexts: Contexts, name: str) -> None:
     """Sets the current context. An empty name unsets it."""
-    with _changing(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest:
         if name:
             latest.find(name)
         _write(latest.folder, name, latest.known)
 
 
 def remove(contexts: Contexts, name: str) -> None:
-    with _changing(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest:
         latest.find(name)
         known = {key: value for key, value in latest.known.items() if key != name}
         _write(latest.folder, "" if latest.current == name else latest.current, known)
@@ -166,7 +166,7 @@ def add(
     the cluster. The context becomes current if no other is.
     """
     check_name(name)
-    with _changing(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest:
         chosen = name
         number = 1
         while chosen in latest.known and (not cluster_id or latest.known[chosen].cluster_id != cluster_id):
@@ -183,7 +183,7 @@ def add(
 
 def change_addresses(contexts: Contexts, name: str, added: Sequence[str], removed: Sequence[str]) -> list[str]:
     """Adds and removes addresses, and returns the new list. Added addresses come first."""
-    with _changing(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest:
         context = latest.find(name)
         if unknown := [address for address in removed if address not in context.addresses]:
             raise CommandFailed(f"context {name}", f"it has no address {unknown[0]}; see: fairway context ls")
@@ -196,7 +196,7 @@ def change_addresses(contexts: Contexts, name: str, added: Sequence[str], remove
 
 def append_address(contexts: Contexts, name: str, address: str) -> None:
     """Adds an address that is tried last, unless the context has it."""
-    with _changing(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest:
         context = latest.find(name)
         if address not in context.addresses:
             extended = replace(context, addresses=[*context.addresses, address])
@@ -222,7 +222,7 @@ def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working:
 
     if not voters or not planned(read(folder))[1] or not _is_ours(_file_of(folder).parent):
         return
-    with _changing(folder) as latest:
+    with _edit_contexts(folder) as latest:
         context = planned(latest)[0]
         if read_pem(latest, context)["ca"] == used["ca"]:  # else the name may now stand for another cluster
             _write(folder, latest.current, {**latest.known, name: context})

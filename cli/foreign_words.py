@@ -220,15 +220,15 @@ def translate(words: Sequence[str], ours: Container[str]) -> list[str]:
         if phrase in SAME:
             return [*SAME[phrase].split(), *words[count:]]
         if phrase in HINTS and phrase not in _OF_KINDS:
-            raise Hint(instead(phrase, words[count:]))
+            raise Hint(replacement_hint(phrase, words[count:]))
     if words[0] in _OF_KINDS:
         raise Hint(_of_kind(words[0], rest))
     return [*words]
 
 
-def instead(phrase: str, rest: Sequence[str]) -> str:
+def replacement_hint(phrase: str, rest: Sequence[str]) -> str:
     """Returns a hint such as "there is no command 'job stop'; type: fairway rm shop"."""
-    return f"there is no command {phrase!r}; type: fairway {_filled(HINTS[phrase], _names(rest))}"
+    return f"there is no command {phrase!r}; type: fairway {_fill_template(HINTS[phrase], _names(rest))}"
 
 
 def _of_kind(verb: str, rest: list[str]) -> str:
@@ -236,8 +236,10 @@ def _of_kind(verb: str, rest: list[str]) -> str:
     kind, slash, name = rest[0].partition("/") if rest else ("", "", "")
     phrase = f"{verb} {_KINDS.get(kind, kind)}"
     if phrase not in HINTS:
-        return instead(verb, rest)
-    return instead(phrase, [name, *rest[1:]] if slash else rest[1:]).replace(repr(phrase), repr(f"{verb} {kind}"))
+        return replacement_hint(verb, rest)
+    return replacement_hint(phrase, [name, *rest[1:]] if slash else rest[1:]).replace(
+        repr(phrase), repr(f"{verb} {kind}")
+    )
 
 
 def _names(rest: Sequence[str]) -> list[str]:
@@ -251,7 +253,7 @@ def _names(rest: Sequence[str]) -> list[str]:
     ]
 
 
-def _filled(template: str, names: list[str]) -> str:
+def _fill_template(template: str, names: list[str]) -> str:
     remaining = [shlex.quote(name) for name in names]
 
     def fill(place: re.Match[str]) -> str:
@@ -282,7 +284,7 @@ def option_hint(command: str, option: str) -> str:
 
 def global_hint(option: str, rest: Sequence[str]) -> str:
     """Returns advice for an unknown option before the command, or "". `rest` holds the arguments after it."""
-    return _filled(GLOBAL_HINTS.get(option, ""), _names(rest))
+    return _fill_template(GLOBAL_HINTS.get(option, ""), _names(rest))
 
 
 # Commands whose arguments must be rewritten too.

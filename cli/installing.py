@@ -241,7 +241,7 @@ class Installer:
                 facts.update(script.poll())
             server = Server(given, url, False, script.address, False, facts.get("settings", "0") != "0")
             if script.status != _EXIT_ABSENT:
-                return _started(server, script, facts)
+                return _require_started(server, script, facts)
         builds = self._source is None or bool(self._source.version)
         if problems := list(requirements.unmet(facts, builds=builds)):
             raise CommandFailed(_operation(url), "\n".join(problems))
@@ -322,7 +322,7 @@ class _Installation:
                 self.shown_s = now_s
         elapsed = humanize.exact_duration(max(round(now_s - self.began_s), 1) * 1000)
         if self.script.status is not None:
-            server = _started(self.server, self.script, self.facts)
+            server = _require_started(self.server, self.script, self.facts)
             _show(server.url, f"installed in {elapsed}")
             return server
         if now_s - self.began_s > INSTALL_SECONDS_MAX:
@@ -333,7 +333,7 @@ class _Installation:
         return None
 
 
-def _started(server: Server, script: Script, facts: Mapping[str, str]) -> Server:
+def _require_started(server: Server, script: Script, facts: Mapping[str, str]) -> Server:
     """Returns the server after a script that ends with `_START`. Raises CommandFailed if that has failed."""
     if script.status == _EXIT_NO_SYSTEMD:
         problem = "systemd does not run there; start containerd and fairwayd, and try again"

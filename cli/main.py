@@ -24,7 +24,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if sys.platform == "win32":
         from cli import windows_console
 
-        with windows_console.prepared(), escaped_streams():
+        with windows_console.prepared_console(), escaped_streams():
             return _main(given)
     with escaped_streams():
         return _main(given)

@@ -10,7 +10,7 @@ from proto import control_pb2
 Change = control_pb2.ServiceChange
 
 
-def removed(plan: control_pb2.PlanAppReply) -> list[str]:
+def removed_services(plan: control_pb2.PlanAppReply) -> list[str]:
     """Returns a line for each service that the deploy would remove."""
     return [
         f"- service {change.service}: {humanize.plural(change.replicas_before, 'task')} stopped"

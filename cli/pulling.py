@@ -27,7 +27,7 @@ def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO, app: str =
     for reply in cluster.stream(operation, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
         last = reply
         if reply.layers and not reply.present:
-            live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _whole(image, reply)))
+            live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _progress_line(image, reply)))
     if not last.image_id:
         raise CommandFailed(operation, "the pull ended without an answer; see `fairway image ls`")
     return last
@@ -82,7 +82,7 @@ def describe_pull(reply: control_pb2.PullImageReply) -> str:
     return f"Pulled {reply.name} ({humanize.size(size_bytes)}, {reply.manifest_digest})"
 
 
-def _whole(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]:
+def _progress_line(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]:
     done_bytes = sum(layer.size_bytes if layer.here else layer.done_bytes for layer in reply.layers)
     size_bytes = sum(layer.size_bytes for layer in reply.layers)
     return (Line(image, "going", f"pulled {humanize.size(done_bytes)} of {humanize.size(size_bytes)}"),)

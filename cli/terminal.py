@@ -69,9 +69,9 @@ class SignalPipe:
         self.reader, self._writer = socket.socketpair()
         self.reader.setblocking(False)
         self._writer.setblocking(False)
-        self._before = {number: signal.signal(number, self._caught) for number in numbers}
+        self._before = {number: signal.signal(number, self._on_signal) for number in numbers}
 
-    def _caught(self, number: int, frame: FrameType | None) -> None:
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
         self.write(number)
 
     def write(self, number: int) -> None:

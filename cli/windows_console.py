@@ -24,7 +24,7 @@ _READ_BYTES_MAX = 32 << 10
 
 
 @contextlib.contextmanager
-def prepared() -> Iterator[None]:
+def prepared_console() -> Iterator[None]:
     """Enables escape sequences, and switches output to UTF-8 with Unix line endings, even in pipes."""
     kernel = _kernel()
     for stream in (sys.stdout, sys.stderr):

@@ -113,7 +113,7 @@ class Lab(LabNetwork):
         check_machine()
         paths = lab_paths(name, state_folder)
         check_state_folder(paths.state)
-        others = neighbours.checked(beside)
+        others = neighbours.validate_names(beside)
         if disk_bytes and (bare or systemd):
             raise LabError("hosts without Fairway cannot have disks of their own")
         if systemd and others:

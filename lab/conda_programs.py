@@ -14,10 +14,10 @@ _DOWNLOAD_TIMEOUT_SECONDS = 300
 
 def program(name: str, package: str = "") -> Path:
     """Returns the program from PATH, or else from its conda-forge package. Raises LabError."""
-    return Path(own) if (own := shutil.which(name)) else packaged(name, package)
+    return Path(own) if (own := shutil.which(name)) else fetch_program(name, package)
 
 
-def packaged(name: str, package: str = "") -> Path:
+def fetch_program(name: str, package: str = "") -> Path:
     """Returns the program from `package` (by default `name`), downloaded to CACHE. Raises LabError."""
     package = package or name
     folder = CACHE / "conda" / package

@@ -18,7 +18,7 @@ _UPDATE_TIMEOUT_SECONDS = 300
 _LIST_TIMEOUT_SECONDS = 60
 
 
-def unpacked(name: str, packages: Sequence[str], with_libraries: bool = True, suite: str = "") -> Path:
+def unpack_packages(name: str, packages: Sequence[str], with_libraries: bool = True, suite: str = "") -> Path:
     """Returns a folder with the files of `packages` and, optionally, the libraries they depend on.
 
     The folder is kept in CACHE, and concurrent calls are safe. `suite` selects another Debian release.

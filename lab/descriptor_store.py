@@ -31,7 +31,7 @@ class DescriptorStore:
         self._socket.setblocking(False)
         self._ended, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
-        signal.signal(signal.SIGCHLD, _nothing)
+        signal.signal(signal.SIGCHLD, _ignore_signal)
 
     def wait(self, seconds: float) -> None:
         """Waits up to `seconds` for a message or a child's exit."""
@@ -73,7 +73,7 @@ class DescriptorStore:
             os.close(file)
 
 
-def _nothing(_number: int, _frame: FrameType | None) -> None:
+def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
     """Does nothing. A signal reaches the wakeup descriptor only if it has a handler."""
 
 

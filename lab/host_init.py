@@ -276,10 +276,10 @@ def _start(daemon: _Daemon, store: DescriptorStore) -> None:
     except OSError as error:
         with daemon.log_path.open("a") as text:
             text.write(f"lab: {daemon.setup.command[0]} could not be started: {error}\n")
-        _ended(daemon)
+        _on_daemon_exit(daemon)
 
 
-def _ended(daemon: _Daemon) -> None:
+def _on_daemon_exit(daemon: _Daemon) -> None:
     """Schedules a restart, backing off after repeated early exits."""
     daemon.process = None
     now = time.monotonic()
@@ -302,7 +302,7 @@ def _reap(daemons: list[_Daemon]) -> None:
             if daemon.process is not None and daemon.process.pid == pid:
                 daemon.process.returncode = os.waitstatus_to_exitcode(status)
                 print(f"{daemon.setup.name} ended with {daemon.process.returncode}", flush=True)
-                _ended(daemon)
+                _on_daemon_exit(daemon)
 
 
 def _wait_ready(daemon: _Daemon, all_daemons: list[_Daemon], store: DescriptorStore) -> None:

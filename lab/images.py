@@ -96,7 +96,7 @@ def _static_web_root() -> RootFilesystem:
 
 
 def _redis_root() -> RootFilesystem:
-    tree = debian_packages.unpacked("redis", ["redis-server", "redis-tools"])
+    tree = debian_packages.unpack_packages("redis", ["redis-server", "redis-tools"])
     root = base_root()
     for program in ("redis-server", "redis-cli"):
         debian_packages.add_program(root, tree / f"usr/bin/{program}", f"usr/bin/{program}", tree)

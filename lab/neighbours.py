@@ -72,7 +72,7 @@ echo 'nameserver 127.0.0.1' >/etc/resolv.conf""",
 }
 
 
-def checked(names: Sequence[str]) -> list[str]:
+def validate_names(names: Sequence[str]) -> list[str]:
     """Returns the names in start order. Raises LabError if one is unknown or two conflict."""
     unknown = sorted({*names} - {*NEIGHBOURS})
     if unknown:

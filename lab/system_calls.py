@@ -23,7 +23,7 @@ UNMOUNT_DETACH = 0x2
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def _checked(result: int, what: str) -> None:
+def _check_result(result: int, what: str) -> None:
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, f"{what}: {os.strerror(number)}")
@@ -31,18 +31,18 @@ def _checked(result: int, what: str) -> None:
 
 def unshare(flags: int) -> None:
     """Moves the caller into the new namespaces named in `flags`. Raises OSError."""
-    _checked(_libc.unshare(ctypes.c_int(flags)), "unshare")
+    _check_result(_libc.unshare(ctypes.c_int(flags)), "unshare")
 
 
 def enter_network(pid: int) -> None:
     """Moves the calling thread into the network namespace of a process."""
     with open(f"/proc/{pid}/ns/net") as namespace:  # noqa: PTH123
-        _checked(_libc.setns(namespace.fileno(), ctypes.c_int(NEW_NET)), "setns")
+        _check_result(_libc.setns(namespace.fileno(), ctypes.c_int(NEW_NET)), "setns")
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str = "") -> None:
     """Calls mount(2). Raises OSError that names the target."""
-    _checked(
+    _check_result(
         _libc.mount(source.encode(), target.encode(), kind.encode(), ctypes.c_ulong(flags), options.encode()),
         f"mount of {source} on {target}",
     )
@@ -50,12 +50,12 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str
 
 def unmount(target: str, flags: int = 0) -> None:
     """Calls umount2(2). Raises OSError that names the target."""
-    _checked(_libc.umount2(target.encode(), ctypes.c_int(flags)), f"unmount of {target}")
+    _check_result(_libc.umount2(target.encode(), ctypes.c_int(flags)), f"unmount of {target}")
 
 
 def change_root(folder: str) -> None:
     """Makes the mount at `folder` the root of the caller's mount namespace; nothing is left of the old one."""
     os.chdir(folder)
-    _checked(_libc.pivot_root(b".", b"."), f"change of the root to {folder}")
+    _check_result(_libc.pivot_root(b".", b"."), f"change of the root to {folder}")
     unmount(".", UNMOUNT_DETACH)
     os.chdir("/")

@@ -51,7 +51,7 @@ def of_kind(kind: str, differences: Iterable[str]) -> list[str]:
     return [Difference(kind, text) for text in differences]
 
 
-def counted(found: Iterable[str], before: Mapping[str, int]) -> dict[str, int]:
+def add_counts(found: Iterable[str], before: Mapping[str, int]) -> dict[str, int]:
     """Returns `before` with the number of differences of each kind added."""
     counts = dict(before)
     for difference in found:

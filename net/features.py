@@ -39,7 +39,7 @@ def check() -> list[str]:
     return missing
 
 
-def lacking(host_network_allowed: bool) -> list[str]:
+def missing_optional_features(host_network_allowed: bool) -> list[str]:
     """Returns the optional features that this kernel lacks or the operator has not allowed."""
     found = [] if host_network_allowed else [HOST_NETWORK]
     return found if _has_sctp() else [*found, SCTP]
@@ -70,7 +70,7 @@ def _check_in_namespace(missing: list[str]) -> None:
         ("veth pairs", _veth),
         ("nftables with nat, fib, numgen, hash, reject and maps", _nftables),
         ("connection tracking over netlink, with filters (kernel 5.8)", _conntrack),
-        ("IPv4 forwarding", _forwarding),
+        ("IPv4 forwarding", _enable_forwarding),
     ]
     for name, probe in probes:
         try:
@@ -118,6 +118,6 @@ def _conntrack() -> None:
         connections.close()
 
 
-def _forwarding() -> None:
+def _enable_forwarding() -> None:
     # /proc/sys shows the namespace of the thread that opens it: the probe's own.
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")

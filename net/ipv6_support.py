@@ -19,7 +19,7 @@ def is_there() -> bool:
     return MARK.exists()
 
 
-def lacking(desired: DesiredNetwork, mtu_bytes: int) -> str:
+def unsupported_reason(desired: DesiredNetwork, mtu_bytes: int) -> str:
     """Returns why this host cannot use the cluster's IPv6, or "" if it can or the cluster has none."""
     if not desired.config.ipv6_prefix:
         return ""

@@ -20,7 +20,7 @@ from net.conntrack.challenges import Challenges
 from net.conntrack.lingering import Lingering
 from net.conntrack.unanswered import UnansweredConnections
 from net.desired_changes import Change, DesiredIndex
-from net.differences import counted
+from net.differences import add_counts
 from net.dns.answers import Answers
 from net.dns.forwarder import Upstream
 from net.dns.resolv_conf import read_resolv_conf, search_domains, write_resolv_conf
@@ -250,7 +250,7 @@ class Network:
         if found:
             self.counters.drift_count += len(found)
             self.counters.last_drift = tuple(found[:DRIFT_MESSAGES_MAX])
-            self.counters.drift_by_kind = counted(found, self.counters.drift_by_kind)
+            self.counters.drift_by_kind = add_counts(found, self.counters.drift_by_kind)
             self.counters.recent_drift.extend((time.time(), message) for message in found[:DRIFT_MESSAGES_MAX])
             more = len(found) - DRIFT_MESSAGES_MAX
             summary = "; ".join(found[:DRIFT_MESSAGES_MAX]) + (f"; and {more} more" if more > 0 else "")
@@ -557,7 +557,7 @@ class Network:
         return list(filter(None, [self._without_ipv6 or of_overlay]))
 
     def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
-        return ipv6_support.lacking(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
+        return ipv6_support.unsupported_reason(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
 
     def _surroundings(self) -> SharedSettings:
         overlay = self._open_kernel().overlay

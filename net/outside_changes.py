@@ -16,7 +16,7 @@ from net.addresses import tunnel_interface, wireguard_interfaces
 from net.netlink.notifications import Notifications
 from net.netlink.pyroute2 import LinkEvents, rtnl
 from net.netlink.socket import NETLINK_ROUTE, own_port_ids
-from net.outside_changes_plan import OwnDevices, concerns, may_concern
+from net.outside_changes_plan import OwnDevices, affects_own_objects, may_concern
 
 SETTLE_SECONDS = 0.1  # changes usually come in bursts
 _GROUPS = (
@@ -71,7 +71,9 @@ class OutsideChanges:
         events = _Events(ours)
         changed = False
         for data in self._told.read():
-            changed = changed or data is None or any(concerns(message, ours) for message in events.parse(data))
+            changed = (
+                changed or data is None or any(affects_own_objects(message, ours) for message in events.parse(data))
+            )
         return changed
 
 

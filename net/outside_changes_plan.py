@@ -76,7 +76,7 @@ def may_concern(kind: int, data: bytes, offset: int, ours: OwnDevices) -> bool:
     return ours.has(device) or (kind in _ADDRESSES and data[offset + 19] == SCOPE_GLOBAL)
 
 
-def concerns(message: Any, ours: OwnDevices) -> bool:
+def affects_own_objects(message: Any, ours: OwnDevices) -> bool:
     """Returns whether a decoded message that passed `may_concern` affects our objects."""
     kind = message["header"]["type"]
     if kind in _RULES:

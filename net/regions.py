@@ -1,8 +1,8 @@
 """Decides who may call an exported service across regions. Pure.
 
-The exporting region decides: `admitted` gives the callers that its gateways let in, and that its catalogue names. The
-caller's region adds what only it knows, the caller's egress policies (`may_call`). A service of another region matches
-only peers of rules that have `region`, never those of local services.
+The exporting region decides: `allowed_callers` gives the callers that its gateways let in, and that its catalogue
+names. The caller's region adds what only it knows, the caller's egress policies (`may_call`). A service of another
+region matches only peers of rules that have `region`, never those of local services.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from net.policy import ANY_REGION, EGRESS, INGRESS, PolicyRule, Selector
 Networks = Mapping[str, NetworkInfo]
 
 
-def admitted(policies: Policies, networks: Networks, target: Frontend, region: str, port: int) -> list[Selector]:
+def allowed_callers(policies: Policies, networks: Networks, target: Frontend, region: str, port: int) -> list[Selector]:
     """Returns the services of a region that may call a port. Without policies, those of the same app may."""
     export = target.export
     if export is None or port not in export.ports or (export.regions and region not in export.regions):
@@ -25,10 +25,10 @@ def admitted(policies: Policies, networks: Networks, target: Frontend, region: s
         not networks[network_id].closed for network_id in target.networks if network_id in networks
     )
     own_app = {Selector(target.tenant, target.app)} if is_open else set()
-    rules = _enforced(policies, target, INGRESS, port)
+    rules = _enforced_rules(policies, target, INGRESS, port)
     if rules is None:
         return list(own_app)
-    found = {selector for rule in rules for selector in _named(rule, region)}
+    found = {selector for rule in rules for selector in _remote_selectors(rule, region)}
     return sorted(found | (own_app if any(not rule.peers for rule in rules) else set()), key=repr)
 
 
@@ -39,30 +39,36 @@ def may_call(policies: Policies, networks: Networks, source: Frontend, target: I
         return False
     if all(networks[network_id].internal for network_id in source.networks if network_id in networks):
         return False
-    rules = _enforced(policies, source, EGRESS, port)
+    rules = _enforced_rules(policies, source, EGRESS, port)
     if rules is not None and any(not rule.peers for rule in rules):
         rules = None
     if rules is not None and not any(
-        matches(selector, target) for rule in rules for selector in _named(rule, target.region)
+        matches(selector, target) for rule in rules for selector in _remote_selectors(rule, target.region)
     ):
         return False
     apart = source.tenant != target.tenant and (target.isolated or policies.separates(source.tenant, target.tenant))
-    return not apart or any(selector.tenant == target.tenant for selector in _asked(policies, source, target.region))
+    return not apart or any(
+        selector.tenant == target.tenant for selector in _egress_selectors(policies, source, target.region)
+    )
 
 
 def asks_for(policies: Policies, source: Frontend, target: Import) -> bool:
     """Returns whether the import is of the service's own app, or of one that its egress rules name."""
     own = (source.tenant, source.app) == (target.tenant, target.app)
     return own or any(
-        selector.app and matches(selector, target) for selector in _asked(policies, source, target.region)
+        selector.app and matches(selector, target) for selector in _egress_selectors(policies, source, target.region)
     )
 
 
-def _asked(policies: Policies, source: Frontend, region: str) -> Iterator[Selector]:
-    return (selector for rule in _enforced(policies, source, EGRESS) or () for selector in _named(rule, region))
+def _egress_selectors(policies: Policies, source: Frontend, region: str) -> Iterator[Selector]:
+    return (
+        selector
+        for rule in _enforced_rules(policies, source, EGRESS) or ()
+        for selector in _remote_selectors(rule, region)
+    )
 
 
-def _enforced(policies: Policies, service: Frontend, direction: str, port: int = 0) -> list[PolicyRule] | None:
+def _enforced_rules(policies: Policies, service: Frontend, direction: str, port: int = 0) -> list[PolicyRule] | None:
     """Returns the rules for a TCP port, or all rules for port 0. Returns None if no policy limits the direction."""
     deciding = policies.deciding(service, direction)
     if deciding is None or deciding.counting:
@@ -73,5 +79,5 @@ def _enforced(policies: Policies, service: Frontend, direction: str, port: int =
     ]
 
 
-def _named(rule: PolicyRule, region: str) -> Iterator[Selector]:
+def _remote_selectors(rule: PolicyRule, region: str) -> Iterator[Selector]:
     return (peer.remote for peer in rule.peers if peer.remote is not None and peer.region in (region, ANY_REGION))

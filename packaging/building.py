@@ -17,7 +17,7 @@ PIP = (sys.executable, "-m", "pip", "--quiet", "--quiet")
 _BEGAN_S = time.monotonic()
 
 
-def say(step: str) -> None:
+def report_step(step: str) -> None:
     sys.stderr.write(f"{time.monotonic() - _BEGAN_S:4.0f} s  {step}\n")
 
 
@@ -35,7 +35,7 @@ def wheel_of(project: Path, folder: Path) -> Path:
 
 def whole_wheel(work: Path) -> Path:
     """Builds the full wheel from a copy of the source, because setuptools writes into the tree that it builds."""
-    say("building the wheel of Fairway")
+    report_step("building the wheel of Fairway")
     hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml
     left_out = shutil.ignore_patterns(*hidden, "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(SOURCE, work / "source", ignore=left_out)

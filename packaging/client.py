@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, say, settings, wheel_of, whole_wheel
+from building import SOURCE, report_step, settings, wheel_of, whole_wheel
 
 PACKAGE = "fairway_client"
 FOLDERS = ("cli", "spec", "proto", "web", "docs")
@@ -40,7 +40,7 @@ def build_wheel(work: Path, whole: Path) -> Path:
     The launcher's package holds the other folders, as in the full wheel, and the full wheel itself for `init` and
     `upgrade`.
     """
-    say("building the wheel of the client")
+    report_step("building the wheel of the client")
     left_out = shutil.ignore_patterns(*LEFT_OUT)
     shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)
     for folder in FOLDERS:

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, digest, say, whole_wheel
+from building import SOURCE, digest, report_step, whole_wheel
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -39,7 +39,7 @@ def main() -> None:
 def build(work: Path, wheel: Path, output: Path) -> Path:
     """Builds the package into `output`. Raises ValueError, and writes nothing there, if hosts would refuse it."""
     plain = build_package(work, wheel, Wheels())
-    say(f"compressing {plain.name}")
+    report_step(f"compressing {plain.name}")
     package = work / "compressed.deb"
     compress(plain, package)
     size_bytes = package.stat().st_size

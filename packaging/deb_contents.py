@@ -13,7 +13,7 @@ import zipfile
 from pathlib import Path
 
 import libraries
-from building import PACKAGING, SOURCE, digest, run, say
+from building import PACKAGING, SOURCE, digest, report_step, run
 from libraries import Wheels
 
 from daemon.operations.upgrade.versions import FOLDER
@@ -62,7 +62,7 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
     _add_control(root, version, identify(wheel).digest, architecture, wheels.minors)
     run("chmod", "-R", "u=rwX,go=rX,a-s", root)
     package = work / f"fairway_{version}_{architecture}.deb"
-    say(f"packing {package.name}")
+    report_step(f"packing {package.name}")
     compression = ("-Zzstd", "-z1") if on_host else ("-Znone",)
     run("dpkg-deb", "--root-owner-group", *compression, "--build", root, package)
     return package
@@ -70,7 +70,7 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
 
 def _add_libraries(build: Path, own: Path, locked: Wheels) -> None:
     wheels = {minor: locked.of(minor) | {own.name: own} for minor in locked.minors}
-    say("unpacking the libraries")
+    report_step("unpacking the libraries")
     shared = set.intersection(*(set(names) for names in wheels.values()))
     for name in sorted(shared):
         _unzip(wheels[locked.minors[0]][name], build / "lib/shared")

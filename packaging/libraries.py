@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from building import PACKAGING, PIP, digest, run, say
+from building import PACKAGING, PIP, digest, report_step, run
 
 from lab.layout import CACHE
 from lab.trees import filter_lock_file
@@ -51,7 +51,7 @@ class Wheels:
         lock = filter_lock_file((PACKAGING / "requirements.lock").read_text(), minor)
         folder = self.cache / "wheels" / f"3.{minor}-{hashlib.sha256(lock.encode()).hexdigest()[:12]}"
         if not folder.exists():
-            say(f"downloading the libraries for Python 3.{minor}")
+            report_step(f"downloading the libraries for Python 3.{minor}")
             folder.parent.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=folder.parent) as work:
                 fresh = Path(work, "wheels")

@@ -15,7 +15,7 @@ import apt_repository
 import client
 import deb
 import libraries
-from building import digest, say, settings, whole_wheel
+from building import digest, report_step, settings, whole_wheel
 
 KEY_DEFAULT = "~/.config/fairway-release/key.asc"
 
@@ -29,7 +29,9 @@ def main() -> None:
     arguments = parser.parse_args()
     key = arguments.key or Path(KEY_DEFAULT).expanduser()
     create = arguments.key is None and not key.exists()
-    say(f"making the signing key {key}; keep it, since hosts will trust only this key" if create else f"key: {key}")
+    report_step(
+        f"making the signing key {key}; keep it, since hosts will trust only this key" if create else f"key: {key}"
+    )
     os.umask(0o022)
     try:
         with (
@@ -51,14 +53,14 @@ def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Sig
     wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
     for artifact in (package, wheels[0]):
         deb.sign(artifact, arguments.sign)
-    say("writing the SBOM and the checksums")
+    report_step("writing the SBOM and the checksums")
     sbom = package.with_suffix(".cdx.json")
     sums = output / "SHA256SUMS"
     sbom.write_text(json.dumps(libraries.sbom(libraries.Wheels().libraries(), version, package), indent=2) + "\n")
     files = [package, *wheels, sbom]
     sums.write_text("".join(f"{digest(path)}  {path.name}\n" for path in files))
     signer.sign(sums, sums.with_suffix(".asc"))
-    say("writing the apt repository")
+    report_step("writing the apt repository")
     apt_repository.publish(output / "apt", package, signer)
     return [*files, sums, sums.with_suffix(".asc"), output / "apt"]
 

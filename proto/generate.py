@@ -32,12 +32,12 @@ def compile_into(target: Path) -> None:
             raise RuntimeError(f"protoc refused one of {', '.join(files)}; its message is above")
 
 
-def generated(folder: Path) -> dict[str, bytes]:
+def read_stubs(folder: Path) -> dict[str, bytes]:
     """Returns the content of every stub in `folder`, by file name."""
     return {path.name: path.read_bytes() for path in sorted(folder.glob("*_pb2*.py*")) if path.is_file()}
 
 
-def _undeclared() -> bool:
+def _report_undeclared() -> bool:
     """Prints the methods that have no access rule, and returns whether there are any."""
     found = False
     for name in WITH_SERVICES:
@@ -51,13 +51,13 @@ def _undeclared() -> bool:
 def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         compile_into(Path(folder))
-        fresh = generated(Path(folder) / "proto")
+        fresh = read_stubs(Path(folder) / "proto")
     if "--check" in sys.argv[1:]:
-        present = generated(FOLDER)
+        present = read_stubs(FOLDER)
         stale = sorted(name for name in fresh.keys() | present.keys() if fresh.get(name) != present.get(name))
         if stale:
             sys.stderr.write(f"stubs are not up to date: {', '.join(stale)}; run: python -m proto.generate\n")
-        return 1 if stale or _undeclared() else 0
+        return 1 if stale or _report_undeclared() else 0
     for name, content in fresh.items():
         (FOLDER / name).write_bytes(content)
     return 0

@@ -93,7 +93,7 @@ class Consensus:
         self._notice_at: float | None = None
         self.snapshots_refused = 0
         self._refresh_members()
-        if self._alone:
+        if self._is_only_voter:
             self._rehearsal_won = True  # nobody else could win
 
     # ---- state --------------------------------------------------------------------------------
@@ -107,7 +107,7 @@ class Consensus:
         return self.algorithm.leads()
 
     @property
-    def _alone(self) -> bool:
+    def _is_only_voter(self) -> bool:
         return self._has_vote and len(self._voters) == 1
 
     def role(self) -> Role:
@@ -213,11 +213,11 @@ class Consensus:
         if verdict.from_leader and self._hung_up:
             self._hasten_election()
         if verdict.rehearsal_vote:
-            self._rehearsed(sender)
+            self._on_pre_vote(sender)
         for reply in verdict.replies:
             self._send(sender, reply)
         if verdict.reply_accepted:
-            self._acknowledged(sender, message, now)
+            self._on_acknowledgement(sender, message, now)
         if verdict.from_leader and isinstance(message, SnapshotChunk):
             self._snapshot_chunk(sender, message)
         self._refresh_members()
@@ -317,7 +317,7 @@ class Consensus:
         if not self._has_vote:
             return
         self._campaign_handed_over = self.algorithm.handed_over()
-        if self._campaign_handed_over or self._alone or "rehearse-elections" not in self._rules:
+        if self._campaign_handed_over or self._is_only_voter or "rehearse-elections" not in self._rules:
             self.algorithm.campaign()
             return
         self._rehearsal = {self._me}
@@ -327,7 +327,7 @@ class Consensus:
             request = VoteRequest(self.algorithm.term() + 1, last, last_term, True, False, self.log_ids[member])
             self._send(member, request)
 
-    def _rehearsed(self, sender: str) -> None:
+    def _on_pre_vote(self, sender: str) -> None:
         assert self._rehearsal is not None
         self._rehearsal.add(sender)
         if self.majority(self._rehearsal):
@@ -342,7 +342,7 @@ class Consensus:
             self.learner_logs[sender] = log_id
             self.algorithm.lower_match_index(sender, 0)
 
-    def _acknowledged(self, sender: str, message: Message, now: float) -> None:
+    def _on_acknowledgement(self, sender: str, message: Message, now: float) -> None:
         if isinstance(message, AppendReply):
             self.replication.replied(sender, message.round, message.reset, message.next_index)
         elif isinstance(message, SnapshotReply):

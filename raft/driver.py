@@ -303,7 +303,7 @@ class Driver:
         text_due = not state_due and now >= self._text_due
         if not (self.journal.dirty or state_due or text_due or self._installed):
             return
-        applied = self._applied() if state_due or self._installed is not None else self._stored
+        applied = self._applied_position() if state_due or self._installed is not None else self._stored
         with self._transaction():
             self.journal.flush(with_commit=state_due or text_due or self._installed is not None)
             if self._installed is not None:
@@ -334,7 +334,7 @@ class Driver:
                 self._database.execute("rollback")
             raise
 
-    def _applied(self) -> Applied:
+    def _applied_position(self) -> Applied:
         index = self.consensus.algorithm.applied_index()
         if self._installed is not None:
             index = self._installed.index
@@ -372,7 +372,7 @@ class Driver:
         self.journal.setRaftCommitIndex(2)
 
     def _take_snapshot(self) -> Snapshot:
-        applied = self._applied()
+        applied = self._applied_position()
         return snapshots.take(self.store, applied.index, applied.term, applied.membership)
 
     def _install(self, snapshot: Snapshot) -> None:

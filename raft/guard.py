@@ -133,7 +133,7 @@ def _vote_request(view: View, sender: str, request: VoteRequest) -> Verdict:
     if view.leader_alive and not request.handed_over and "keep-live-leader" in view.rules:
         return Verdict(dropped="a live leader is heard")
     if request.term < view.term:
-        return Verdict(replies=_stale(view), dropped="an older term")
+        return Verdict(replies=_stale_term_replies(view), dropped="an older term")
     if not view.voters and "newcomers-do-not-vote" in view.rules:
         # It was never given the cluster's log, or has lost its disk: it may have voted in this term before.
         return Verdict(dropped="this member knows no membership yet")
@@ -145,7 +145,7 @@ def _vote_request(view: View, sender: str, request: VoteRequest) -> Verdict:
         if willing:
             return Verdict(replies=(Vote(request.term, rehearsal=True),))
         # The sender is still in the previous term. If this term's vote is taken, say so, or it would retry forever.
-        return Verdict(replies=() if free else _stale(view), dropped="would not vote for it")
+        return Verdict(replies=() if free else _stale_term_replies(view), dropped="would not vote for it")
     if request.term == view.term and view.voted_for == sender and "repeat-votes" in view.rules:
         return Verdict(replies=(Vote(request.term),))  # it asks again: the first answer was lost
     return Verdict(
@@ -194,13 +194,13 @@ def _reply(view: View, sender: str, reply: AppendReply | SnapshotReply) -> Verdi
 
 def _not_from_leader(view: View, sender: str, term: int) -> Verdict | None:
     if term < view.term:
-        return Verdict(replies=_stale(view), dropped="a leader of an older term")
+        return Verdict(replies=_stale_term_replies(view), dropped="a leader of an older term")
     if term == view.term and (view.role == "leader" or view.leader_id not in (None, sender)):
         return Verdict(dropped="a second leader of the same term")
     return None
 
 
-def _stale(view: View) -> tuple[Message, ...]:
+def _stale_term_replies(view: View) -> tuple[Message, ...]:
     return (StaleTerm(view.term),) if "answer-old-terms" in view.rules else ()
 
 

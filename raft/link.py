@@ -124,12 +124,14 @@ class Line:
         return b"".join(taken) if len(taken) > 1 else taken[0]
 
 
-async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool) -> Line:
+async def tls_handshake(
+    plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool
+) -> Line:
     """Takes over a TCP connection and performs the TLS handshake. The caller sets the timeout.
 
     On failure, closes the connection and raises OSError, which includes ssl.SSLError.
     """
-    _quick(plain, settings)
+    _tune_socket(plain, settings)
     raw = socket.socket(fileno=plain.socket.detach())
     try:
         raw.setblocking(False)
@@ -164,7 +166,7 @@ def _close_unfinished(error: BaseException) -> None:
             unfinished.close()
 
 
-def _quick(stream: trio.SocketStream, settings: RaftSettings) -> None:
+def _tune_socket(stream: trio.SocketStream, settings: RaftSettings) -> None:
     """Configures the socket to send small frames at once, and to detect a dead peer within seconds."""
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -271,7 +271,7 @@ class Member:
             self._waiting.discard(ticket)
         if not ticket.answered.is_set():
             raise late
-        return _served(ticket)
+        return _ticket_outcome(ticket)
 
     def _tickets(self, count: int, timeout_s: float, late: NotServed) -> tuple[Ticket, ...]:
         worker = self._worker
@@ -323,7 +323,7 @@ class Proposal:
     async def result(self) -> TransactionResult:
         """Waits for the result. Raises NotLeader, Unavailable or Ambiguous, like `Member.propose`."""
         await self._ticket.answered.wait()
-        outcome = _served(self._ticket)
+        outcome = _ticket_outcome(self._ticket)
         assert isinstance(outcome, TransactionResult)
         return outcome
 
@@ -332,7 +332,7 @@ class Proposal:
         self._waiting.discard(self._ticket)
 
 
-def _served(ticket: Ticket) -> TransactionResult | None:
+def _ticket_outcome(ticket: Ticket) -> TransactionResult | None:
     if isinstance(ticket.outcome, NotServed):
         raise ticket.outcome
     return ticket.outcome

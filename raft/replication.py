@@ -77,11 +77,11 @@ class Replication:
 
     def round_of(self, member: str) -> int:
         """Returns the newest round that a member answered."""
-        return self._of(member).round
+        return self._progress_of(member).round
 
     def replied(self, member: str, round_: int, reset: bool, next_index: int) -> None:
         """Handles a reply to an Append. PySyncObj has already updated the member's indexes."""
-        progress = self._of(member)
+        progress = self._progress_of(member)
         progress.round = max(progress.round, round_)
         if reset:
             self._clear_sent(progress)
@@ -102,7 +102,7 @@ class Replication:
 
     def snapshot_replied(self, member: str, reply: SnapshotReply, now: float) -> None:
         """Sends the next snapshot chunk, or starts over if the member asks for the first."""
-        progress = self._of(member)
+        progress = self._progress_of(member)
         progress.round = max(progress.round, reply.round)
         if progress.snapshot is None or progress.snapshot.index != reply.snapshot_index:
             return
@@ -114,7 +114,7 @@ class Replication:
 
     def send_new(self, now: float) -> None:
         """Sends what members lack, as far as their windows allow."""
-        for member in self._due():
+        for member in self._due_members():
             self._send_entries(member, now)
 
     def send_heartbeats(self, now: float, news_only: bool = False) -> None:
@@ -122,7 +122,7 @@ class Replication:
         for member in self._members:
             if not self._algorithm.is_connected(member):
                 continue
-            progress = self._of(member)
+            progress = self._progress_of(member)
             if news_only and not self._has_news(member):
                 continue
             if not self._send_entries(member, now) and progress.snapshot is None:
@@ -134,7 +134,7 @@ class Replication:
 
     def unsent(self) -> bool:
         """Returns whether `send_new` has anything left to send."""
-        return bool(self._due())
+        return bool(self._due_members())
 
     def in_step(self, since: float) -> bool:
         """Returns whether every connected member has the whole log, and has answered since then."""
@@ -150,7 +150,7 @@ class Replication:
         """Returns whether a connected member was not offered the newest entries, or not told the commit index."""
         return any(map(self._has_news, filter(self._algorithm.is_connected, self._members)))
 
-    def _due(self) -> list[str]:
+    def _due_members(self) -> list[str]:
         """Returns the members that should be sent entries now."""
         algorithm = self._algorithm
         last = self._journal.last_index
@@ -168,9 +168,9 @@ class Replication:
 
     def _has_news(self, member: str) -> bool:
         held_back = self._for_all < self._algorithm.next_index(member) <= self._journal.last_index
-        return held_back or self._of(member).commit_sent < self._algorithm.commit_index()
+        return held_back or self._progress_of(member).commit_sent < self._algorithm.commit_index()
 
-    def _of(self, member: str) -> _Progress:
+    def _progress_of(self, member: str) -> _Progress:
         return self._progress.get(member) or self._progress.setdefault(member, _Progress())
 
     def _clear_sent(self, progress: _Progress) -> None:
@@ -178,7 +178,7 @@ class Replication:
         progress.sent_bytes = progress.sent_entries = 0
 
     def _send_entries(self, member: str, now: float) -> bool:
-        progress = self._of(member)
+        progress = self._progress_of(member)
         sent = False
         if progress.snapshot is not None:
             return False

@@ -159,7 +159,7 @@ class Changes:
         outcome: Outcome = None
         if not self._consensus.leads:
             if not isinstance(change, HandOver):
-                outcome = self._lost()
+                outcome = self._lost_leadership_error()
         elif isinstance(change, HandOver):
             if now < self._deadline:
                 self._hand_over(change, now)
@@ -179,7 +179,7 @@ class Changes:
 
     def _refusal(self, change: Change, now: float) -> NotServed | None:
         consensus = self._consensus
-        me = self._me
+        me = self._own_id
         if not consensus.leads:
             return NotLeader(consensus.algorithm.leader_id())
         if self._change is not None:
@@ -195,7 +195,7 @@ class Changes:
         if not isinstance(change, RemoveVoter) or change.node_id not in self._consensus.voters:
             return None
         remaining = self._consensus.voters - {change.node_id}
-        heard = self._heard(remaining, now)
+        heard = self._responsive_voters(remaining, now)
         if 2 * len(heard) > len(remaining):
             return None
         return Refused(
@@ -224,19 +224,19 @@ class Changes:
                 # A member cannot vote until it knows a membership, from the entry that set it or from a snapshot.
                 needed = max(journal.last_index - CATCH_UP_ENTRIES, journal.membership_index, journal.first_index)
                 voters = self._consensus.voters | {node_id}
-                if algorithm.match_index(node_id) < needed or not self._answered(voters, {node_id}, now):
+                if algorithm.match_index(node_id) < needed or not self._has_fresh_majority(voters, {node_id}, now):
                     return
                 log_id = self._consensus.learner_logs.get(node_id, 0)
             added: tuple[Peer, ...] = (replace(change.peer, log_id=log_id),)
         else:
             node_id = change.node_id
             added = ()
-            if not self._answered(self._consensus.voters - {node_id}, set(), now):
+            if not self._has_fresh_majority(self._consensus.voters - {node_id}, set(), now):
                 return
         others = tuple(peer for peer in journal.membership if peer.node_id != node_id)
         self._index = self._consensus.append(membership_command(others + added))
 
-    def _answered(self, voters: Collection[str], needed: Collection[str], now: float) -> bool:
+    def _has_fresh_majority(self, voters: Collection[str], needed: Collection[str], now: float) -> bool:
         """Returns whether a majority of the future voters, and all of `needed`, have answered a fresh round.
 
         A member that answered earlier, or that a new leader merely assumes to be up, may have lost its log since. The
@@ -247,25 +247,25 @@ class Changes:
             self._round = consensus.new_round(now)
             self._round_until = now + ANSWER_MS_MAX / 1000
         answered = {
-            voter for voter in voters if voter == self._me or consensus.replication.round_of(voter) >= self._round
+            voter for voter in voters if voter == self._own_id or consensus.replication.round_of(voter) >= self._round
         }
         return 2 * len(answered) > len(voters) and answered.issuperset(needed)
 
     @property
-    def _me(self) -> str:
+    def _own_id(self) -> str:
         return str(self._consensus.algorithm.selfNode.id)
 
-    def _heard(self, voters: Collection[str], now: float) -> set[str]:
+    def _responsive_voters(self, voters: Collection[str], now: float) -> set[str]:
         """Returns this leader and those `voters` that answered recently and have not lost their log."""
         consensus = self._consensus
         heard = {voter for voter in voters if consensus.algorithm.heard_at(voter) > now - 1.0}
-        return (heard - consensus.lost_logs) | {self._me}
+        return (heard - consensus.lost_logs) | {self._own_id}
 
     def _hand_over(self, change: HandOver, now: float) -> None:
         if now >= self._again_at and self._consensus.hand_over(change.node_id):
             self._again_at = now + HAND_OVER_REPEAT_MS / 1000
 
-    def _lost(self) -> NotServed:
+    def _lost_leadership_error(self) -> NotServed:
         if self._index:
             return Ambiguous("leadership was lost meanwhile: look who votes now and try again")
         return NotLeader(self._consensus.algorithm.leader_id())

@@ -118,7 +118,7 @@ def kind_of_table(table: str) -> Kind | None:
     return _BY_TABLE.get(table)
 
 
-def _one(value: str) -> tuple[Key, ...]:
+def _single_key(value: str) -> tuple[Key, ...]:
     return (value,) if value else ()
 
 
@@ -182,11 +182,11 @@ KINDS: tuple[Kind, ...] = (
         "tasks",
         Owner.TENANT,
         indexes={
-            "node": lambda task: _one(task.node_id),
-            "service": lambda task: _one(task.service_id),
+            "node": lambda task: _single_key(task.node_id),
+            "service": lambda task: _single_key(task.service_id),
             "app": _app,  # key: (tenant, app)
-            "address": lambda task: _one(task.address),
-            "revision": lambda task: _one(task.revision_id),
+            "address": lambda task: _single_key(task.address),
+            "revision": lambda task: _single_key(task.revision_id),
         },
     ),
     Kind(objects.TaskRevision, TASK_REVISIONS, Owner.TENANT, level=ISOLATION_LEVEL),
@@ -214,7 +214,7 @@ KINDS: tuple[Kind, ...] = (
         indexes={
             # These two leave out anonymous volumes and the trash, which hold no app and no host.
             "app": lambda volume: _app(volume) if is_named(volume) else (),
-            "node": lambda volume: _one(volume.node_id) if is_named(volume) else (),
+            "node": lambda volume: _single_key(volume.node_id) if is_named(volume) else (),
             "rests_on": _rests_on,
             "removing": lambda volume: (volume.removing,),
         },
@@ -238,7 +238,7 @@ KINDS: tuple[Kind, ...] = (
         objects.Image,
         "images",
         Owner.TENANT,
-        indexes={"manifest": lambda image: _one(image.manifest_digest)},
+        indexes={"manifest": lambda image: _single_key(image.manifest_digest)},
         unique={"name": lambda image: _name_in_app(image) if image.meta.tenant else _name(image)},
         for_hosts="image",
     ),
@@ -373,7 +373,7 @@ KINDS: tuple[Kind, ...] = (
         objects.Lease,
         "leases",
         Owner.SHARED,
-        indexes={"holder": lambda lease: _one(lease.holder_id), "kind": lambda lease: (lease.kind,)},
+        indexes={"holder": lambda lease: _single_key(lease.holder_id), "kind": lambda lease: (lease.kind,)},
         unique={"name": _name},
     ),
 )

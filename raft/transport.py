@@ -202,7 +202,7 @@ class Transport:
         backoff = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max)
         reached = True
         try:
-            while self._wanted(member, way):
+            while self._is_wanted(member, way):
                 peer = self._address(member)
                 if peer is None:
                     return  # it was removed
@@ -244,7 +244,7 @@ class Transport:
             raise
         return line
 
-    def _wanted(self, member: str, way: _OutgoingConnection) -> bool:
+    def _is_wanted(self, member: str, way: _OutgoingConnection) -> bool:
         idle = clock.monotonic_s() - way.used_at
         return member in self._voting or idle < self._settings.dial_idle_ms_max / 1000
 
@@ -261,7 +261,7 @@ class Transport:
 
     async def _send_rests(self, member: str, way: _OutgoingConnection, line: Line) -> None:
         """Sends what the kernel did not take at once, until the connection breaks or nobody wants it any more."""
-        while self._wanted(member, way):
+        while self._is_wanted(member, way):
             way.stuck = trio.Event()
             await self._drain(line)
             idle_max = math.inf if member in self._voting else self._settings.dial_idle_ms_max / 1000
@@ -295,17 +295,17 @@ class Transport:
         except OSError:
             address = ""
         if self._inbound_count >= self._settings.connections_max or not self._newcomers.enter(address):
-            self._refused(address, "too many connections")
+            self._note_refusal(address, "too many connections")
             await trio.aclose_forcefully(plain)
             return
         self._inbound_count += 1
         try:
-            line = await self._welcomed(plain, address)
+            line = await self._accept_handshake(plain, address)
             if line is not None:
                 with closing(line):
                     await self._inbound_connection(line, address)
         except ValueError as error:
-            self._refused(address, str(error))
+            self._note_refusal(address, str(error))
         except NOT_REACHED as error:
             log.debug("a connection ended: %s", error)
         except Exception:
@@ -313,26 +313,28 @@ class Transport:
         finally:
             self._inbound_count -= 1
 
-    async def _welcomed(self, plain: trio.SocketStream, address: str) -> Line | None:
+    async def _accept_handshake(self, plain: trio.SocketStream, address: str) -> Line | None:
         """Performs the server's handshake. Returns None if it fails."""
         try:
             with trio.fail_after(self._settings.connect_ms_max / 1000):
                 return await self._system.secure(plain, self._tls, self._settings, server_side=True)
         except trio.TooSlowError:
-            self._refused(address, f"no TLS handshake within {self._settings.connect_ms_max} ms")
+            self._note_refusal(address, f"no TLS handshake within {self._settings.connect_ms_max} ms")
         except ssl.SSLError as error:
-            self._refused(address, f"no certificate of this cluster, or no TLS at all ({error.reason or 'cut off'})")
+            self._note_refusal(
+                address, f"no certificate of this cluster, or no TLS at all ({error.reason or 'cut off'})"
+            )
         finally:
             self._newcomers.leave(address)
         return None
 
-    def _refused(self, who: str, why: str) -> None:
+    def _note_refusal(self, who: str, why: str) -> None:
         self._refusals.note(who, why, clock.monotonic_s())
 
     async def _inbound_connection(self, line: Line, address: str) -> None:
         member = self._tls.peer_node_id(line.certificate_der())
         if not self._is_known(member):
-            self._refused(f"{member} at {address}", "it has no part in this cluster's consensus, or was removed")
+            self._note_refusal(f"{member} at {address}", "it has no part in this cluster's consensus, or was removed")
             return
         with trio.CancelScope() as scope:
             older = self._inbound.get(member)
@@ -342,7 +344,7 @@ class Transport:
             try:
                 await self._read(member, line, scope)
             except ValueError as error:
-                self._refused(f"{member} at {address}", str(error))
+                self._note_refusal(f"{member} at {address}", str(error))
             finally:
                 if self._inbound.get(member) is scope:
                     del self._inbound[member]

@@ -56,10 +56,10 @@ class _TableView(Table[M]):
         self._show = show
 
     def __len__(self) -> int:
-        return len(self._shown(self._table))
+        return len(self._only_visible(self._table))
 
     def __iter__(self) -> Iterator[M]:
-        return iter(self._shown(self._table))
+        return iter(self._only_visible(self._table))
 
     def __contains__(self, identifier: object) -> bool:
         return isinstance(identifier, str) and self.get(identifier) is not None
@@ -68,7 +68,7 @@ class _TableView(Table[M]):
         return self._one(self._table.get(identifier))
 
     def by(self, index: str, key: Key) -> list[M]:
-        return self._shown(self._table.by(index, key))
+        return self._only_visible(self._table.by(index, key))
 
     def index_keys(self, index: str) -> list[Key]:
         return [key for key in self._table.index_keys(index) if self.by(index, key)]
@@ -83,10 +83,10 @@ class _TableView(Table[M]):
         return [meta_of(visible).id for visible in self.by(index, key)]
 
     def where(self, matches: Callable[[M], object]) -> list[M]:
-        return self._shown(self._table.where(matches))
+        return self._only_visible(self._table.where(matches))
 
     def grouped(self, keys_of: Callable[[M], Iterable[Key]], key: Key) -> list[M]:
-        return self._shown(self._table.grouped(keys_of, key))
+        return self._only_visible(self._table.grouped(keys_of, key))
 
     def group_keys(self, keys_of: Callable[[M], Iterable[Key]]) -> list[Key]:
         return [key for key in self._table.group_keys(keys_of) if self.grouped(keys_of, key)]
@@ -97,5 +97,5 @@ class _TableView(Table[M]):
     def _one(self, stored: M | None) -> M | None:
         return None if stored is None else self._show(stored)
 
-    def _shown(self, stored: Iterable[M]) -> list[M]:
+    def _only_visible(self, stored: Iterable[M]) -> list[M]:
         return [visible for visible in map(self._show, stored) if visible is not None]

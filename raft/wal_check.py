@@ -34,7 +34,7 @@ def check_wal(database: Path) -> None:
     byte_order = ">" if magic & 1 else "<"
     valid = magic & ~1 == _MAGIC and page_bytes in _PAGE_BYTES and page_bytes & (page_bytes - 1) == 0
     if not valid or _checksum(content[: _HEADER.size - 8], byte_order, (0, 0)) != (sum_1, sum_2):
-        raise _damaged(path, "its header")
+        raise _damage_error(path, "its header")
     step = _FRAME.size + page_bytes
     frames = range(_HEADER.size, len(content) - step + 1, step)
     sums = (sum_1, sum_2)
@@ -46,7 +46,7 @@ def check_wal(database: Path) -> None:
             if sums == (sum_1, sum_2):
                 continue
         if _later_transaction(content, frames[number:], (salt_1, salt_2)):
-            raise _damaged(path, f"frame {number + 1}")
+            raise _damage_error(path, f"frame {number + 1}")
         return
 
 
@@ -77,7 +77,7 @@ def _checksum(content: bytes, word_format: str, start: tuple[int, int]) -> tuple
     return first, second
 
 
-def _damaged(path: Path, where: str) -> StateDamaged:
+def _damage_error(path: Path, where: str) -> StateDamaged:
     return StateDamaged(
         f"the journal {path} is damaged ({where} does not match its checksum, and what was written after it is there)"
     )

@@ -140,25 +140,25 @@ class Worker:
     def stop(self) -> None:
         """Ends `run`; safe before it began."""
         self._stop_asked = True  # seen by `run` where it has not published its token yet
-        self._soon(self._stopping.set)
+        self._call_soon(self._stopping.set)
 
     def set_address(self, peer: Peer) -> None:
         """Updates a peer's address."""
         if self._token is None:
             self._peers[peer.node_id] = peer
-        self._soon(self._take_address, peer)
+        self._call_soon(self._take_address, peer)
 
     def moved(self, address: str) -> None:
         """Updates this member's advertised address."""
-        self._soon(self._take_own_address, address)
+        self._call_soon(self._take_own_address, address)
 
     def forget_peer(self, node_id: str) -> None:
         """Forgets a member that was removed."""
         if self._token is None:
             self._peers.pop(node_id, None)
-        self._soon(self._drop_peer, node_id)
+        self._call_soon(self._drop_peer, node_id)
 
-    def _soon(self, function: Callable[..., Any], *arguments: Any) -> None:
+    def _call_soon(self, function: Callable[..., Any], *arguments: Any) -> None:
         if self._token is not None:
             try:
                 self._token.run_sync_soon(function, *arguments)
@@ -171,7 +171,7 @@ class Worker:
         """Runs until `stop`."""
         self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._lives)
+            nursery.start_soon(self._run_drivers)
             if not self._stop_asked:
                 await self._stopping.wait()
             nursery.cancel_scope.cancel()
@@ -200,11 +200,11 @@ class Worker:
         if self._transport is not None:
             self._transport.forget(node_id)
 
-    async def _lives(self) -> None:
+    async def _run_drivers(self) -> None:
         backoff = Backoff(RESTART_MS_MIN, RESTART_MS_MAX)
         while True:
             began = clock.monotonic_s()
-            end = await self._life()
+            end = await self._run_driver()
             self.seen = MemberState(
                 at=clock.monotonic_s(), error=end.reason, disk_full=end.disk_full, damaged=end.damaged
             )
@@ -218,7 +218,7 @@ class Worker:
                 backoff.reset()
             await trio.sleep(backoff.next() / 1000)
 
-    async def _life(self) -> _End:
+    async def _run_driver(self) -> _End:
         """Loads the state and runs one driver until it stops."""
         database: sqlite3.Connection | None = None
         try:
@@ -325,7 +325,7 @@ class Worker:
             return
         before = self.seen
         if not status_fresh:
-            self.seen = _seen(driver, transport, now)
+            self.seen = _member_state(driver, transport, now)
             self._seen_voters = driver.consensus.voters
             self._show_due = NEVER
         if urgent or self._held or before.gist() != self.seen.gist():
@@ -348,7 +348,7 @@ class Worker:
         )
 
 
-def _seen(driver: Driver, transport: Transport, now: float) -> MemberState:
+def _member_state(driver: Driver, transport: Transport, now: float) -> MemberState:
     consensus = driver.consensus
     journal = driver.journal
     algorithm = consensus.algorithm

@@ -109,7 +109,7 @@ def has_apparmor() -> bool:
 
 
 @functools.lru_cache(maxsize=1)
-def lacking(user_ids_first: int, images: Path) -> tuple[str, ...]:
+def missing_optional_features(user_ids_first: int, images: Path) -> tuple[str, ...]:
     """Returns the optional features that this host lacks.
 
     Blocks on the first call. `images` is a folder on the file system that holds images and volumes.
@@ -154,7 +154,7 @@ def _program(name: str, least: tuple[int, int] | None, known: str = "") -> list[
     if least is None:
         return []
     try:
-        text = known or _printed([name, "--version"])
+        text = known or _command_output([name, "--version"])
     except (OSError, subprocess.SubprocessError) as error:
         return [f"the program {name} does not run: {error}"]
     found = re.search(r"(\d+)\.(\d+)", text)
@@ -164,6 +164,6 @@ def _program(name: str, least: tuple[int, int] | None, known: str = "") -> list[
     return []
 
 
-def _printed(command: list[str]) -> str:
+def _command_output(command: list[str]) -> str:
     result = subprocess.run(command, capture_output=True, text=True, timeout=PROGRAM_TIMEOUT_S, check=True)
     return result.stdout

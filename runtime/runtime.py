@@ -192,7 +192,9 @@ class Runtime:
             )
             resolved_devices = await trio.to_thread.run_sync(devices.resolve, spec.devices, allowed)
             request = dataclasses.replace(request, devices=resolved_devices)
-        shared_namespaces = joined_namespaces.held(request, self._settings.run_folder / "staged", self.init_pid)
+        shared_namespaces = joined_namespaces.hold_namespaces(
+            request, self._settings.run_folder / "staged", self.init_pid
+        )
         slot = self._start_slots.taken(request.tenant)
         async with shared_namespaces as joined, self._staging.staged(request) as (staged, stage), slot:
             oci = joined.applied(oci_spec.build(staged, image, user, self._host))
@@ -205,7 +207,7 @@ class Runtime:
                 self._being_created.discard(request.id)
 
     def _cdi_edits(self, names: Sequence[str]) -> CdiEdits:
-        return cdi_edits.filled(self.cdi.look().edits_of(names, self.cdi.folders))
+        return cdi_edits.with_host_devices(self.cdi.look().edits_of(names, self.cdi.folders))
 
     @contextmanager
     def hold_log(self, task_id: str) -> Iterator[None]:

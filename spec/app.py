@@ -196,7 +196,7 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
             table.read(definition, part, place)
             if table is VOLUME:
                 storage.take_driver_options(part.driver_options, part.storage, place["driver_opts"])
-            for key in _said(definition) - {"name", "external"} if part.external else ():
+            for key in _given_keys(definition) - {"name", "external"} if part.external else ():
                 place[key].refuse("has no effect together with external; set it in the app that defines it")
             if not part.external and part.shared_name == f"{app.name}_{name}":
                 part.ClearField("shared_name")  # this is the default name
@@ -204,7 +204,7 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
     for name, definition in services.items():
         place = top["services"][name]
         read_service(definition, app.services[name], place)
-        if not app.services[name].container.image and "build" in _said(definition):
+        if not app.services[name].container.image and "build" in _given_keys(definition):
             app.services[name].container.image = f"{app.name}-{name}"
         labels = entries(entries(definition, place).get("deploy"), place["deploy"]).get("labels")
         if labels:
@@ -238,7 +238,7 @@ def join_bridge(app: control.AppSpec, spec: objects.ServiceSpec) -> None:
         spec.networks.append(name)
 
 
-def _said(value: Any) -> set[str]:
+def _given_keys(value: Any) -> set[str]:
     """Returns the non-empty keys, except x- keys. Empty values are defaults added by the Compose loader."""
     return {key for key, child in value.items() if child and not key.startswith("x-")} if value else set()
 

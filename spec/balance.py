@@ -70,10 +70,10 @@ class _Balance(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = (self._shown(side or objects.Balance()) for side in (old, new))
+        was, now = (self._format_balance(side or objects.Balance()) for side in (old, new))
         return [f"{label} {was} -> {now}" if was != now else "weights of balancing changed"]
 
-    def _shown(self, value: Any) -> str:
+    def _format_balance(self, value: Any) -> str:
         return Choice(POLICIES).format_value(value.policy) + (", local first" if value.local_first else "")
 
 

@@ -49,18 +49,18 @@ def parse(text: str) -> Constraint:
     """Parses one constraint. Raises ValueError with the problem and an example."""
     found = _FORM.fullmatch(text.strip())
     if found is None:
-        raise _refused(text, "it is not of the form KEY == VALUE or KEY != VALUE")
+        raise _constraint_error(text, "it is not of the form KEY == VALUE or KEY != VALUE")
     key = found["key"]
     value = found["value"]
     if problem := _key_problem(key):
-        raise _refused(text, problem)
+        raise _constraint_error(text, problem)
     if not value:
-        raise _refused(text, "the value is missing")
+        raise _constraint_error(text, "the value is missing")
     if any(character in value for character in "\n\r\0"):
-        raise _refused(text, "the value has a line break in it")
+        raise _constraint_error(text, "the value has a line break in it")
     if key == "node.role":
         if value not in ROLES:
-            raise _refused(text, f"there is no role {value!r}; use voter or worker")
+            raise _constraint_error(text, f"there is no role {value!r}; use voter or worker")
         value = ROLES[value]
     if key == "node.platform.arch":
         value = ARCHITECTURES.get(value.lower(), value.lower())
@@ -108,7 +108,7 @@ def values_of(key: str, node: objects.Node) -> tuple[str, ...]:
     return (node.description.architecture,)
 
 
-def _refused(text: str, why: str) -> ValueError:
+def _constraint_error(text: str, why: str) -> ValueError:
     return ValueError(f"{text!r} is not a constraint: {why} (example: node.labels.disk == ssd)")
 
 

@@ -61,17 +61,17 @@ def _gpus(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `gpus`: "all", a number, or a list in the format of `reservations.devices`."""
     if isinstance(value, list):
         for place, entry in elements(value, at):
-            _reserved(entry, spec.resources, place, gpus=True)
+            _read_reserved_devices(entry, spec.resources, place, gpus=True)
         return
     _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_count(value, at)), spec.resources, at)
 
 
 def _reservations(value: Any, spec: Any, at: KeyPath) -> None:
     for place, entry in elements(value, at):
-        _reserved(entry, spec.resources, place, gpus=False)
+        _read_reserved_devices(entry, spec.resources, place, gpus=False)
 
 
-def _reserved(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
+def _read_reserved_devices(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
     fields = entries(value, at)
     if fields.get("options"):
         at["options"].refuse("is not supported by Fairway (a CDI specification defines how a device is passed on)")
@@ -124,7 +124,7 @@ def _count(value: Any, at: KeyPath) -> int:
         return 1
 
 
-def _asked(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `x-fairway.devices`."""
     for place, entry in elements(value, at):
         fields = entries(entry, place)
@@ -197,6 +197,6 @@ DEVICES = (
         Custom(_reservations, schema={"type": "array", "items": _RESERVED}),
         _ABOUT,
     ),
-    Field("x-fairway.devices", "", Custom(_asked, schema={"type": "array", "items": _ASKED}), _ABOUT),
+    Field("x-fairway.devices", "", Custom(_read_devices, schema={"type": "array", "items": _ASKED}), _ABOUT),
     Field("x-fairway.devices", "resources.devices", Requests(lambda value, spec, at: None, _check), label="device"),
 )

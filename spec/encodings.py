@@ -54,7 +54,7 @@ def decoded(data: bytes, bytes_max: int) -> str:
         raise NotText(line, f"byte 0x{byte:02X} is not UTF-8 text; save the file as UTF-8") from error
 
 
-def whole(text: str) -> str:
+def join_surrogates(text: str) -> str:
     """Joins the surrogate pairs that JSON uses above U+FFFF. Raises ValueError on a lone surrogate."""
     if text.isascii():
         return text

@@ -42,7 +42,7 @@ _FIELDS: dict[str, tuple[int, int]] = {
 def says_compose(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service sets a field that needs COMPOSE_LEVEL."""
     parts: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
-    return any(_says(part) for part in parts)
+    return any(_sets_field_in_range(part) for part in parts)
 
 
 def says_storage(spec: objects.ServiceSpec) -> bool:
@@ -58,7 +58,7 @@ def has_hostname_template(spec: objects.ServiceSpec) -> bool:
     return "{{" in spec.container.hostname
 
 
-def _says(part: Message) -> bool:
+def _sets_field_in_range(part: Message) -> bool:
     first, last = _FIELDS[part.DESCRIPTOR.name]
     return any(first <= field.number <= last for field, _ in part.ListFields())
 

@@ -16,7 +16,7 @@ def _command(value: Any, hook: Any, at: KeyPath) -> None:
     hook.command.extend(command(value, at))
 
 
-def _privileged(value: Any, hook: Any, at: KeyPath) -> None:
+def _refuse_privileged(value: Any, hook: Any, at: KeyPath) -> None:
     if Flag().parse(value or False):
         at.refuse("is not supported by Fairway (a hook has the rights of its container)")
 
@@ -31,7 +31,7 @@ _PROCESS = (
 HOOK = Table(
     Field("command", "command", Custom(_command, schema=CommandLine.schema), "A process in the container"),
     *_PROCESS,
-    Field("privileged", "", Custom(_privileged, schema=Flag.schema)),
+    Field("privileged", "", Custom(_refuse_privileged, schema=Flag.schema)),
 )
 INIT_TASK = Table(
     Field("image", "image", Text(rule=reference_problem), "Image to run; by default that of the service"),

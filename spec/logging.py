@@ -47,7 +47,7 @@ def _driver(value: Any, logging: Any, at: KeyPath) -> None:
         )
 
 
-def _sent(value: Any, logging: Any, at: KeyPath) -> None:
+def _store_receiver_option(value: Any, logging: Any, at: KeyPath) -> None:
     """Stores a log receiver's option under the key that it has in the file."""
     logging.options[str(at.path[-1])] = text_of(value)
 
@@ -94,8 +94,8 @@ LOGGING = Table(
         "them to a receiver; `none` keeps nothing",
     ),
     *OPTIONS,
-    *(Field(f"options.{name}", "", Custom(_sent)) for name in sorted(log_receivers.ALL_OPTIONS)),
-    Field("options", "options", Custom(_sent, _check_sent)),
+    *(Field(f"options.{name}", "", Custom(_store_receiver_option)) for name in sorted(log_receivers.ALL_OPTIONS)),
+    Field("options", "options", Custom(_store_receiver_option, _check_sent)),
     *(Field(f"options.{name}", "", ignored(why), f"No effect: {why}") for name, why in _WITHOUT_EFFECT.items()),
 )
 

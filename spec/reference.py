@@ -63,10 +63,10 @@ def parts() -> dict[str, list[str]]:
         "options of a volume": _volume_options(),
         "methods": _methods(),
         "keys": _keys(),
-        "keys of http": _described((field.key, field) for field in TABLE.fields),
-        "keys of a route": _described(ROUTE.rows()),
-        "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
-        "keys of export": _described(exports.TABLE.rows()),
+        "keys of http": _description_table((field.key, field) for field in TABLE.fields),
+        "keys of a route": _description_table(ROUTE.rows()),
+        "keys of mesh": _description_table(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
+        "keys of export": _description_table(exports.TABLE.rows()),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
 
@@ -100,7 +100,7 @@ def _volume_options() -> list[str]:
     return [*rows, *(f"| `backup.{field.key}` | | {field.about} |" for field in POLICY.fields)]
 
 
-def _described(rows: Iterable[tuple[str, Field]]) -> list[str]:
+def _description_table(rows: Iterable[tuple[str, Field]]) -> list[str]:
     return _table([(f"`{key}`", field.about) for key, field in rows if field.about])
 
 

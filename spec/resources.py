@@ -38,7 +38,7 @@ class Pids(Integer):
         raise ValueError("0 allows no process; use -1 for no limit")
 
 
-def _below(reserved: str, limit: str, what: str) -> Any:
+def _reservation_rule(reserved: str, limit: str, what: str) -> Any:
     def rule(context: Any, at: KeyPath) -> None:
         resources = context.spec.resources
         if 0 < getattr(resources, limit) < getattr(resources, reserved):
@@ -78,7 +78,7 @@ RESOURCES = (
         Cores(),
         "Reserved by the [scheduler](scheduling.md)",
         label="CPU reservation",
-        rule=_below("cpu_reserved_millis", "cpu_limit_millis", "CPU"),
+        rule=_reservation_rule("cpu_reserved_millis", "cpu_limit_millis", "CPU"),
     ),
     Field(
         "deploy.resources.reservations.memory",
@@ -87,6 +87,6 @@ RESOURCES = (
         "Reserved by the [scheduler](scheduling.md)",
         label="memory reservation",
         also=("mem_reservation",),
-        rule=_below("memory_reserved_bytes", "memory_limit_bytes", "memory"),
+        rule=_reservation_rule("memory_reserved_bytes", "memory_limit_bytes", "memory"),
     ),
 )

@@ -79,18 +79,20 @@ def schema() -> dict[str, Any]:
                 "name": _TEXT,
                 "version": {"type": ["string", "number"]},
                 "include": {"type": "array", "items": {"anyOf": [_TEXT, include]}},
-                "services": _named(service),
-                "networks": _named(NETWORK.schema()),
-                "volumes": _named(VOLUME.schema()),
-                "configs": _named(mapping_schema({**_FILE, "content": _TEXT})),
-                "secrets": _named(mapping_schema({**_FILE, "x-fairway": mapping_schema({"generate": Flag.schema})})),
+                "services": _mapping_schema(service),
+                "networks": _mapping_schema(NETWORK.schema()),
+                "volumes": _mapping_schema(VOLUME.schema()),
+                "configs": _mapping_schema(mapping_schema({**_FILE, "content": _TEXT})),
+                "secrets": _mapping_schema(
+                    mapping_schema({**_FILE, "x-fairway": mapping_schema({"generate": Flag.schema})})
+                ),
                 **APP.schema()["properties"],
             }
         ),
     }
 
 
-def _named(value_schema: Schema) -> Schema:
+def _mapping_schema(value_schema: Schema) -> Schema:
     return {"type": ["object", "null"], "additionalProperties": value_schema}
 
 

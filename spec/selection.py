@@ -31,10 +31,10 @@ def part_of(app: AppSpec, names: Iterable[str]) -> AppSpec:
     part = deepcopy(app)
     for name in app.services.keys() - with_dependencies(app.services, names):
         del part.services[name]
-    for name in _mounted(app) - _mounted(part):
+    for name in _mounted_volumes(app) - _mounted_volumes(part):
         del part.volumes[name]
     return part
 
 
-def _mounted(app: AppSpec) -> set[str]:
+def _mounted_volumes(app: AppSpec) -> set[str]:
     return {mount.source for spec in app.services.values() for mount in spec.container.mounts} & set(app.volumes)

@@ -48,7 +48,7 @@ HINTS = {
 }
 
 
-def _nothing(value: Any, message: Any, at: KeyPath) -> None:
+def _skip_key(value: Any, message: Any, at: KeyPath) -> None:
     """Skips a key that is read elsewhere."""
 
 
@@ -81,18 +81,18 @@ SERVICE = Table(
     Field(
         "x-fairway.mounts",
         "",
-        Custom(_nothing, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
+        Custom(_skip_key, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
         "How to deploy a [project file](project-files.md): `ship`, `seed` or `data` for each path",
     ),
-    Field("deploy.labels", "", Custom(_nothing, schema=Pairs.schema), "Labels of the service"),
-    Field("profiles", "", Custom(_nothing, schema={"type": "array", "items": {"type": "string"}}), "As in Compose"),
+    Field("deploy.labels", "", Custom(_skip_key, schema=Pairs.schema), "Labels of the service"),
+    Field("profiles", "", Custom(_skip_key, schema={"type": "array", "items": {"type": "string"}}), "As in Compose"),
     Field(
         "build",
         "",
-        Custom(_nothing, schema={"type": ["string", "object"]}),
+        Custom(_skip_key, schema={"type": ["string", "object"]}),
         "[Built](images.md#build) on your machine and loaded into the cluster",
     ),
-    Field("attach", "", Custom(_nothing, schema=Flag.schema), "No effect. Use `fairway logs`"),
+    Field("attach", "", Custom(_skip_key, schema=Flag.schema), "No effect. Use `fairway logs`"),
     *WITHOUT_EFFECT,
     hints=HINTS,
 )

@@ -23,7 +23,7 @@ def tasks_max(spec: Any) -> int:
     return max(spec.replicas, spec.autoscale.replicas_max if spec.HasField("autoscale") else 0)
 
 
-def _others(context: Any) -> Iterator[tuple[str, Any]]:
+def _earlier_services(context: Any) -> Iterator[tuple[str, Any]]:
     """Yields the services whose names sort before this one, so that each conflict is reported only once."""
     return ((name, context.app.services[name]) for name in sorted(context.app.services) if name < context.name)
 
@@ -31,7 +31,7 @@ def _others(context: Any) -> Iterator[tuple[str, Any]]:
 def _check_name(context: Any, at: KeyPath) -> None:
     if (count := tasks_max(context.spec)) > 1:
         at.refuse(f"can only name a single task, but the service has {count}; leave it out")
-    for name, other in _others(context):
+    for name, other in _earlier_services(context):
         if other.container_name == context.spec.container_name:
             at.refuse(f"is already used by services.{name} too")
 
@@ -56,7 +56,7 @@ def _check_taken(context: Any, at: KeyPath) -> None:
     for network in sorted(fixed):
         if network not in context.spec.networks:
             at[network].refuse("has an address in a network that the service does not use")
-        for name, other in _others(context):
+        for name, other in _earlier_services(context):
             taken = other.fixed_addresses[network].values if network in other.fixed_addresses else ()
             for address in sorted({*fixed[network].values} & {*taken}):
                 at[network].refuse(f"has the address {address}, as services.{name} does")

@@ -76,7 +76,7 @@ class Table:
         self._refuse_unknown(self._keys, value, at, "")
         for field in self._readers:
             keys = (field.key, *field.also)
-            given = [(key, setting) for key in keys if (setting := _below(value, key.split("."))) is not None]
+            given = [(key, setting) for key in keys if (setting := _value_at(value, key.split("."))) is not None]
             if given:
                 self._fill(field, given, message, at)
 
@@ -282,7 +282,7 @@ def _differences(known: Mapping[str, Any], left: Any, right: Any) -> Iterator[tu
             yield found, old.get(name), new.get(name)
 
 
-def _below(value: Any, path: Sequence[str]) -> Any:
+def _value_at(value: Any, path: Sequence[str]) -> Any:
     """Returns the value at a path of nested mappings, or None."""
     for key in path:
         value = value.get(key) if isinstance(value, dict) else None

@@ -57,7 +57,7 @@ def content_type(template: str, headers: Mapping[str, str]) -> str:
     return headers.get("content-type") or (JSON if re.match(r'\[\s*"|(\[\s*)?\{\s*("|\}|\{\{)', template) else TEXT)
 
 
-def filled(template: str, headers: Mapping[str, str], values: Placeholders) -> str:
+def render_body(template: str, headers: Mapping[str, str], values: Placeholders) -> str:
     """Renders the template, escaping values to suit the content type. Raises TemplateError."""
     kind = content_type(template, headers).lower()
     escape = next((escape for part, escape in _ESCAPES.items() if part in kind), str)
@@ -68,7 +68,7 @@ def template_problem(template: str, headers: Mapping[str, str]) -> str:
     """Returns why the template is invalid, or "". Never quotes its literal text, which may hold a key."""
     try:
         for status in ("firing", "resolved"):
-            body = filled(template, headers, Placeholders(status))
+            body = render_body(template, headers, Placeholders(status))
             if "json" in content_type(template, headers).lower():
                 json.loads(body)
     except TemplateError as error:

@@ -107,11 +107,15 @@ def _url_problem(text: str) -> str:
 def _check(webhook: Webhook, at: KeyPath) -> None:
     url = webhook.sealed_url.decode(errors="replace")
     if url and not _url_problem(url):
-        for key, problem in (*_misplaced(webhook), *_route_problems(webhook, url), *_content_problems(webhook, url)):
+        for key, problem in (
+            *_misplaced_options(webhook),
+            *_route_problems(webhook, url),
+            *_content_problems(webhook, url),
+        ):
             at[key].refuse(problem)
 
 
-def _misplaced(webhook: Webhook) -> Iterator[tuple[str, str]]:
+def _misplaced_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
     word = TYPES.format_value(webhook.type)
     for field in WEBHOOK.fields:
         if field.key in _TYPES_WITH:

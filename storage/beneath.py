@@ -67,7 +67,7 @@ def split(path: bytes) -> tuple[list[bytes], bytes]:
 
 
 @contextmanager
-def placed(folder: int, name: bytes) -> Iterator[bytes]:
+def temporary_name(folder: int, name: bytes) -> Iterator[bytes]:
     """Yields a temporary name in `folder`, which is renamed to `name` on success and removed on failure."""
     temporary = f".fairway-{secrets.token_hex(8)}".encode()
     try:

@@ -49,7 +49,7 @@ def is_docker_socket(source: str) -> bool:
 def is_harmless(source: str) -> bool:
     """Returns whether tasks may always read it."""
     path = Path(os.path.normpath(source))
-    return any(_below(path, Path(prefix)) for prefix in HARMLESS)
+    return any(_is_below(path, Path(prefix)) for prefix in HARMLESS)
 
 
 def allowed_source(
@@ -72,7 +72,7 @@ def allowed_source(
         f"bind mount of {source}: this host allows {shown}; to allow it: `fairway allow mount {shlex.quote(source)}`, "
         f"or {CONFIGURATION_KEY} in the host's fairwayd.toml"
     )
-    if not any(_below(resolved, prefix) for prefix in prefixes):
+    if not any(_is_below(resolved, prefix) for prefix in prefixes):
         raise refusal
     try:
         file = os.open(resolved, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -85,12 +85,12 @@ def allowed_source(
     try:
         # Check the path that was really opened: a parent may have become a symlink meanwhile.
         reached = Path(f"/proc/self/fd/{file}").readlink()
-        if not any(_below(reached, prefix) for prefix in prefixes):
+        if not any(_is_below(reached, prefix) for prefix in prefixes):
             raise refusal
         info = os.fstat(file)
     finally:
         os.close(file)
-    writable = any(_below(reached, prefix) for prefix in for_writing)
+    writable = any(_is_below(reached, prefix) for prefix in for_writing)
     return CheckedSource(resolved, info.st_dev, info.st_ino, not writable)
 
 
@@ -116,5 +116,5 @@ def _make_folder(source: str, resolved: Path) -> int:
     return folder
 
 
-def _below(path: Path, prefix: Path) -> bool:
+def _is_below(path: Path, prefix: Path) -> bool:
     return path == prefix or prefix in path.parents

@@ -25,7 +25,7 @@ from storage.replica import Replica, set_aside
 _COPY = ("cp", "--archive", "--preserve=xattr", "--sparse=auto", "--reflink=auto", "--no-target-directory")
 
 
-def _converted(folder: Path, conversion_id: str) -> Path:
+def _converted_folder(folder: Path, conversion_id: str) -> Path:
     return folder.with_name(f".converted-{folder.name}-{conversion_id}")
 
 
@@ -45,7 +45,7 @@ async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
 
     On failure, removes the partial copy and raises StorageFailure or OSError.
     """
-    converted = _converted(target.folder, conversion_id)
+    converted = _converted_folder(target.folder, conversion_id)
     if await trio.Path(converted).exists():  # the cluster may already count on it
         return
     await trio.to_thread.run_sync(_check_one_file_system, source.data)
@@ -67,8 +67,8 @@ async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
 async def discard(target: Driver) -> None:
     """Deletes what earlier conversions have left, and points `target` at the place for the next one."""
     folder = target.folder
-    for leftover in await trio.Path(folder.parent).glob(_converted(folder, "*").name):
-        await trio.to_thread.run_sync(erase.discarded, Path(leftover))
+    for leftover in await trio.Path(folder.parent).glob(_converted_folder(folder, "*").name):
+        await trio.to_thread.run_sync(erase.remove_discarded, Path(leftover))
     target.folder = folder.with_name(f".converting-{folder.name}")
     target.mount_point = target.mount_point.with_suffix(".converting")
     await Replica(target).delete()
@@ -79,16 +79,16 @@ async def replace_old(old_folder: Path, target: Driver, conversion_id: str, note
     await target.unmount()
 
     def blocking() -> None:
-        converted = _converted(target.folder, conversion_id)
+        converted = _converted_folder(target.folder, conversion_id)
         replaced = old_folder.with_name(f".replaced-{old_folder.name}")
         if converted.exists():
             if old_folder.exists():
-                erase.discarded(replaced)
+                erase.remove_discarded(replaced)
                 durable.rename(old_folder, replaced)
             durable.rename(converted, target.folder)
         if target.folder.exists():
             if note is not None and replaced.exists():
                 set_aside(replaced, note)
-            erase.discarded(replaced)
+            erase.remove_discarded(replaced)
 
     await trio.to_thread.run_sync(blocking)

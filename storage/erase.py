@@ -34,12 +34,12 @@ def scratch(path: Path) -> None:
     _remove_tree(path)
 
 
-def superseded(path: Path) -> None:
+def remove_superseded(path: Path) -> None:
     """Removes a point, or a copy's content, whose data the volume has in the same or a later state."""
     _remove_tree(path)
 
 
-def discarded(folder: Path) -> None:
+def remove_discarded(folder: Path) -> None:
     """Removes a volume, a copy or an entry of the trash that the cluster has given up, all or nothing."""
     removing = folder.with_name(f"{REMOVING}{folder.name}")
     if folder.exists():
@@ -50,7 +50,7 @@ def discarded(folder: Path) -> None:
 
 def unwritten(folder: Path) -> None:
     """Removes a folder that has only the files of an image or a project."""
-    discarded(folder)
+    remove_discarded(folder)
 
 
 def unwritten_file(folder: int, name: bytes) -> None:

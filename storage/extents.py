@@ -86,14 +86,14 @@ def data_ranges(file: int, offset: int = 0) -> Iterator[Range]:
         yield start, end, True
 
 
-def _fresh(path: str) -> int:
+def _create_empty(path: str) -> int:
     Path(path).unlink(missing_ok=True)
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
 
 
 def clone(image: str, target: str, mount: str = "") -> None:
     source = os.open(image, os.O_RDONLY)
-    file = _fresh(target)
+    file = _create_empty(target)
     top = os.open(mount, os.O_RDONLY) if mount else None
     if top is not None and not os.path.ismount(mount):
         raise OSError(f"{mount} is not mounted")
@@ -123,7 +123,7 @@ def send(image: str, parent: str = "") -> None:
 
 
 def receive(image: str, bytes_max: str, parent: str = "") -> None:
-    file = _fresh(image)
+    file = _create_empty(image)
     libc = ctypes.CDLL(None, use_errno=True)
     if parent:
         fcntl.ioctl(file, FICLONE, os.open(parent, os.O_RDONLY))

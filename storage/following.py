@@ -19,9 +19,9 @@ from google.protobuf.message import DecodeError
 from proto.process import durable
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 from storage import erase
-from storage.beneath import opened_folder, opened_top, placed, split
+from storage.beneath import opened_folder, opened_top, split, temporary_name
 from storage.errors import InvalidMount, NotFound, VolumeFull
-from storage.following_plan import Update, entries_of, plan_update, sparing, while_rewriting
+from storage.following_plan import Update, entries_of, plan_update, spare_paths, while_rewriting
 from storage.mount_sources import checked_source
 from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
 
@@ -33,7 +33,7 @@ KEPT_TOLD_MAX = 100
 
 def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
     """Returns the files that the volume would keep although they differ in `tree`."""
-    before = _recorded(data)
+    before = _recorded_tree(data)
     if before.digest == tree.digest or not data.is_dir():
         return []
     with opened_top(data) as root:
@@ -46,13 +46,13 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
     `mounted` lists the subpaths that tasks have mounted. They are never removed or replaced, or a later task would get
     a different file than the running ones. Raises VolumeFull or OSError.
     """
-    before = _recorded(data)
+    before = _recorded_tree(data)
     if before.digest == digest:
         return []
     try:
         with opened_top(data) as root, opened_top(files) as source:
             tree = ShippedTree(digest=digest, entries=read_all(source))
-            update = sparing(_plan(root, before, tree), read_at(root, mounted))
+            update = spare_paths(_plan(root, before, tree), read_at(root, mounted))
             if not before.digest and is_empty(data):
                 top = tree.entries[0]
                 os.fchown(root, top.uid, top.gid)
@@ -77,7 +77,7 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
 
 def begun_with(data: Path) -> ShippedTree:
     """Returns the tree that was last shipped to the volume. Its digest is empty if there was none."""
-    return _recorded(data)
+    return _recorded_tree(data)
 
 
 def names_of(kept: Iterable[KeptFile]) -> str:
@@ -91,7 +91,7 @@ def _plan(root: int, before: ShippedTree, after: ShippedTree) -> Update:
     return plan_update(old, read_at(root, old.keys() | new.keys()), new)
 
 
-def _recorded(data: Path) -> ShippedTree:
+def _recorded_tree(data: Path) -> ShippedTree:
     try:
         return ShippedTree.FromString(checked_source(data.parent, RECORD, file=True).path.read_bytes())
     except NotFound:
@@ -127,13 +127,13 @@ def _write(root: int, source: int, entry: ShippedEntry, in_place: bool = False) 
                     os.fchown(made, entry.uid, entry.gid)
                     os.fchmod(made, entry.mode)
             elif entry.kind == ShippedEntry.KIND_LINK:
-                with placed(folder, name) as temporary:
+                with temporary_name(folder, name) as temporary:
                     os.symlink(entry.content, temporary, dir_fd=folder)
                     os.chown(temporary, entry.uid, entry.gid, dir_fd=folder, follow_symlinks=False)
             elif in_place:
                 _rewrite(source, folder, name, entry)
             else:
-                with placed(folder, name) as temporary:
+                with temporary_name(folder, name) as temporary:
                     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
                     _copy(source, entry, os.open(temporary, flags, 0o600, dir_fd=folder))
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError, FileExistsError):

@@ -43,8 +43,8 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
         new = after.get(path)
         if old is not None and current is not None and old.content == _REWRITING.encode() and old.kind == current.kind:
             old = current  # an interrupted update changed it, not the app
-        if any(parent in blocked for parent in _above(path)):
-            if new is not None and (old is None or not same(old, new)):
+        if any(parent in blocked for parent in _parent_paths(path)):
+            if new is not None and (old is None or not same_content(old, new)):
                 update.kept.append(KeptFile(path=path, reason=KeptFile.REASON_REMOVED_BY_APP))
             continue
         if new is None:
@@ -58,9 +58,9 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
     return update
 
 
-def sparing(update: Update, mounted: Collection[bytes]) -> Update:
+def spare_paths(update: Update, mounted: Collection[bytes]) -> Update:
     """Returns an update that neither removes nor replaces these existing paths or their parents."""
-    pinned = {*mounted, *(above for path in mounted for above in _above(path))}
+    pinned = {*mounted, *(above for path in mounted for above in _parent_paths(path))}
     staying = {entry.path for entry in update.remove} & pinned
     result = Update([entry for entry in update.remove if entry.path not in staying], kept=[*update.kept])
     for entry in update.write:
@@ -80,7 +80,7 @@ def while_rewriting(before: ShippedTree, files: Iterable[ShippedEntry]) -> Shipp
 
 
 def _remove(update: Update, old: ShippedEntry, here: ShippedEntry) -> None:
-    if same(old, here):
+    if same_content(old, here):
         update.remove.append(old)
     else:
         update.kept.append(KeptFile(path=old.path, reason=KeptFile.REASON_REMOVED_BY_PROJECT))
@@ -88,28 +88,28 @@ def _remove(update: Update, old: ShippedEntry, here: ShippedEntry) -> None:
 
 def _write(update: Update, old: ShippedEntry | None, here: ShippedEntry | None, new: ShippedEntry) -> bool:
     """Plans the write of one path. Returns whether the volume keeps something other than the project's version."""
-    if here is not None and same(here, new):
+    if here is not None and same_content(here, new):
         if old is not None and here.mode == old.mode != new.mode:
             update.write.append(with_attributes(new, here, new.mode))
         return False
     if old is None and here is None:
         update.write.append(new)
         return False
-    if old is not None and here is not None and same(old, here):
+    if old is not None and here is not None and same_content(old, here):
         if old.kind != new.kind:
             update.remove.append(old)
             update.write.append(new)
         else:
             update.write.append(with_attributes(new, here, new.mode if here.mode == old.mode else here.mode))
         return False
-    if old is None or not same(old, new):
+    if old is None or not same_content(old, new):
         reason = KeptFile.REASON_ADDED if old is None else KeptFile.REASON_CHANGED
         reason = KeptFile.REASON_REMOVED_BY_APP if here is None else reason
         update.kept.append(KeptFile(path=new.path, reason=reason))
     return True
 
 
-def same(one: ShippedEntry, other: ShippedEntry) -> bool:
+def same_content(one: ShippedEntry, other: ShippedEntry) -> bool:
     """Compares only kind and content, because apps change the owners of files when they start."""
     return one.kind == other.kind and one.content == other.content
 
@@ -119,6 +119,6 @@ def with_attributes(entry: ShippedEntry, here: ShippedEntry, mode: int) -> Shipp
     return ShippedEntry(path=entry.path, kind=entry.kind, content=entry.content, mode=mode, uid=here.uid, gid=here.gid)
 
 
-def _above(path: bytes) -> Iterable[bytes]:
+def _parent_paths(path: bytes) -> Iterable[bytes]:
     parts = path.split(b"/")
     return (b"/".join(parts[:count]) for count in range(1, len(parts)))

@@ -83,7 +83,7 @@ class Holds(dict[str, Hold]):
         with self.lock:
             self.folder.mkdir(mode=0o700, exist_ok=True)
             fresh = self.folder / ".new"
-            fresh.write_text(json.dumps({name: _written(hold) for name, hold in self.copy().items()}))
+            fresh.write_text(json.dumps({name: _serialise_hold(hold) for name, hold in self.copy().items()}))
             fresh.replace(self.folder / fence.HOLDS)
 
     def leases(self) -> dict[str, tuple[float | None, Terms | None]]:
@@ -134,7 +134,7 @@ class Holds(dict[str, Hold]):
         await unmount(path)
 
 
-def _written(hold: Hold) -> dict[str, Any]:
+def _serialise_hold(hold: Hold) -> dict[str, Any]:
     """Serialises a hold, omitting absent terms because a build below feature level 5 may have to read it."""
     return {key: value for key, value in vars(hold).items() if key != "terms" or value is not None}
 

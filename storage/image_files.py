@@ -21,7 +21,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 @contextlib.contextmanager
-def detached(image: Path, shared: bool = False) -> Iterator[int]:
+def lock_detached(image: Path, shared: bool = False) -> Iterator[int]:
     """Locks the image and yields its descriptor. Blocking.
 
     A loop device keeps the lock of its file, so an image never has two loop devices.

@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 from storage.errors import StorageFailure
-from storage.image_files import detached
+from storage.image_files import lock_detached
 
 Command = Sequence[str | Path]
 
@@ -78,7 +78,7 @@ def mount_image(
     Direct I/O avoids caching the data twice. `around` takes the device's name, and returns the context in which to
     mount.
     """
-    with detached(image) as file, Path("/dev/loop-control").open("rb", 0) as control:
+    with lock_detached(image) as file, Path("/dev/loop-control").open("rb", 0) as control:
         for _ in range(ATTACH_TRIES_MAX):
             name = f"/dev/loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}"
             with contextlib.ExitStack() as stack:

@@ -50,7 +50,7 @@ def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
     whole = [path for path in found if os.path.lexists(top / path / "global")]
     folders = [path for path in found if path not in whole]
     for number, folder in enumerate(folders):
-        (held := _held(top, number)).mkdir()
+        (held := _saved_settings_path(top, number)).mkdir()
         for path in [*(top / folder).iterdir()]:
             path.rename(held / path.name)
         if folder.parts:  # some images initialise only a folder that does not exist
@@ -66,7 +66,7 @@ def put_back(top: Path, settings: HeldSettings) -> list[str]:
     created = [path for path in postgres_folders(top) if path not in settings.whole]
     left_out = list[str]()
     for number, folder in enumerate(settings.folders):
-        held = _held(top, number)
+        held = _saved_settings_path(top, number)
         target = created[0] if len(created) == len(settings.folders) == 1 else folder
         names = sorted({path.name for path in held.iterdir()} - {_VERSION})
         if target not in created:
@@ -97,7 +97,7 @@ def _is_leftover(path: Path) -> bool:
 def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterator[str]:
     """Comments out and yields the parameters that would keep the new server from starting. `known` are those of its
     version; empty: all. Paths of the held files become relative, so that they lead into the new folder."""
-    for file in _below(held):
+    for file in _files_below(held):
         if file.suffix != ".conf" or file.name in _RULES:
             continue
         lines = (text := _read(file)).split("\n")
@@ -123,7 +123,7 @@ def _move(held: Path, names: Collection[str], top: Path, folder: PurePosixPath) 
         old = (held / _VERSION).lstat()
         new = os.lstat(_VERSION, dir_fd=target)
         if old.st_uid != new.st_uid:
-            for path in _below(held):
+            for path in _files_below(held):
                 if path.lstat().st_uid == old.st_uid:
                     os.lchown(path, new.st_uid, new.st_gid)
         for name in names:
@@ -133,7 +133,7 @@ def _move(held: Path, names: Collection[str], top: Path, folder: PurePosixPath) 
                 yield name
 
 
-def _below(top: Path) -> Iterator[Path]:
+def _files_below(top: Path) -> Iterator[Path]:
     for folder, folders, files in os.walk(top):
         yield from (Path(folder, name) for name in sorted([*folders, *files]))
 
@@ -147,5 +147,5 @@ def _read(path: Path) -> str:
     return ""
 
 
-def _held(top: Path, number: int) -> Path:
+def _saved_settings_path(top: Path, number: int) -> Path:
     return top.with_name(f"settings-{number}")

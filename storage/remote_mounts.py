@@ -72,7 +72,7 @@ def _detach(path: Path) -> None:
 
 
 def _mount_in_kernel(file_system: str, source: str, path: Path, options: list[str], flags: list[str]) -> None:
-    source, options = _resolved(file_system, source, options)
+    source, options = _resolve_host_names(file_system, source, options)
     if PROTOCOLS.get(file_system) is SMB and "guest" in options:  # mount.cifs turns it into an empty user name
         options = [option for option in options if option != "guest"]
         if not any(option.startswith(("user=", "username=")) for option in options):
@@ -111,7 +111,7 @@ def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]
         raise StorageFailure(f"it cannot be mounted; {GLUSTER_LOG} on this host says why")
 
 
-def _resolved(file_system: str, source: str, options: list[str]) -> tuple[str, list[str]]:
+def _resolve_host_names(file_system: str, source: str, options: list[str]) -> tuple[str, list[str]]:
     """Resolves the host names in the source and options, because the kernel does not."""
     if file_system == CEPH:
         return _ceph_source(source), options

@@ -63,7 +63,7 @@ class Missing(NotFound):
     """Reports that a volume once had data, but they are not on this host."""
 
 
-def missing(folder: Path) -> Missing:
+def missing_data_error(folder: Path) -> Missing:
     return Missing(f"its data are missing from {folder}")
 
 
@@ -129,7 +129,7 @@ class Replica:
         """Raises Missing unless its data are here. Other drivers keep none in a pool."""
         name = {LOCAL: "data", IMAGE: "image"}.get(driver_of(self.driver.volume.storage))
         if name and not await trio.to_thread.run_sync(has_data, self.driver.folder, [name]):
-            raise missing(self.driver.folder)
+            raise missing_data_error(self.driver.folder)
 
     async def activate(self) -> CsiVolume | None:
         """Makes it the primary under the volume's claim."""
@@ -144,9 +144,9 @@ class Replica:
             await self._write(record)
             found = await driver.create()
         elif not record.primary and driver_of(volume.storage) in (LOCAL, IMAGE):
-            raise missing(driver.folder)
+            raise missing_data_error(driver.folder)
         elif not record.claim and volume.storage.driver == IMAGE and volume.claim.state != Claim.STATE_ACTIVE:
-            raise missing(driver.folder)  # its record is lost, and the image may be that of a copy
+            raise missing_data_error(driver.folder)  # its record is lost, and the image may be that of a copy
         await self.check()
         if not record.primary or record.claim != volume.claim.number:
             await self._write(Record(volume.claim.number, primary=True))
@@ -215,7 +215,7 @@ class Replica:
     async def delete(self) -> None:
         await self.driver.unmount()
         await self.driver.delete()
-        await trio.to_thread.run_sync(erase.discarded, self.driver.folder)
+        await trio.to_thread.run_sync(erase.remove_discarded, self.driver.folder)
 
     async def _write(self, record: Record) -> None:
         volume = self.driver.volume

@@ -95,7 +95,7 @@ def inner_data(top: Path, entry_id: str) -> Path:
 
 def delete_inner(top: Path, entry_id: str) -> None:
     if (entry := inner(top).get(entry_id)) is not None:
-        erase.discarded(entry[0])
+        erase.remove_discarded(entry[0])
 
 
 def swap(data: Path, entry_id: str, note: FoundVolume) -> None:

@@ -71,7 +71,7 @@ def unpack_folder(
 def read_all(root: int) -> Iterator[ShippedEntry]:
     """Yields the folder itself with an empty path, then everything below it."""
     yield entry_at(root, b".", b"")
-    yield from _below(root, b"")
+    yield from _entries_below(root, b"")
 
 
 def read_at(root: int, paths: Iterable[bytes]) -> dict[bytes, ShippedEntry]:
@@ -96,11 +96,11 @@ def entry_at(folder: int, name: bytes, path: bytes) -> ShippedEntry:
     elif stat.S_ISLNK(info.st_mode):
         entry.kind, entry.content = ShippedEntry.KIND_LINK, os.readlink(name, dir_fd=folder)
     elif stat.S_ISREG(info.st_mode):
-        entry.kind, entry.content = ShippedEntry.KIND_FILE, _hashed(folder, name)
+        entry.kind, entry.content = ShippedEntry.KIND_FILE, _hash_file(folder, name)
     return entry
 
 
-def _below(folder: int, path: bytes) -> Iterator[ShippedEntry]:
+def _entries_below(folder: int, path: bytes) -> Iterator[ShippedEntry]:
     with os.scandir(folder) as entries:
         names = sorted(os.fsencode(entry.name) for entry in entries)
     for name in names:
@@ -109,10 +109,10 @@ def _below(folder: int, path: bytes) -> Iterator[ShippedEntry]:
         yield entry
         if entry.kind == ShippedEntry.KIND_FOLDER:
             with opened_folder(folder, [name]) as below:
-                yield from _below(below, here)
+                yield from _entries_below(below, here)
 
 
-def _hashed(folder: int, name: bytes) -> bytes:
+def _hash_file(folder: int, name: bytes) -> bytes:
     opened = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
     hashed = hashlib.sha256()
     with os.fdopen(opened, "rb", buffering=0) as file:

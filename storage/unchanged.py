@@ -10,7 +10,7 @@ from proto.process import clock
 from proto.shipped_pb2 import ShippedEntry
 from storage import following
 from storage.beneath import opened_folder
-from storage.following_plan import entries_of, same
+from storage.following_plan import entries_of, same_content
 from storage.trees import read_all
 
 CHANGED_AGAIN_S = 60.0  # between checks of a changed volume, since many never change back
@@ -63,7 +63,7 @@ class Unchanged:
                 return known.signature is not None and known.unchanged
             found = {entry.path: entry for entry in read_all(root) if entry.path}
             expected = known.expected
-            return found.keys() == expected.keys() and all(same(found[path], expected[path]) for path in found)
+            return found.keys() == expected.keys() and all(same_content(found[path], expected[path]) for path in found)
         finally:
             os.close(root)
 

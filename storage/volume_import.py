@@ -30,14 +30,14 @@ def make_beside(path: Path) -> Path:
     """Creates a staging folder beside `path`, and returns the path in it for the new data. Blocking."""
     population.finish(path)
     clean_up(path)
-    _beside(path).mkdir(mode=0o700)
-    return _beside(path) / _ROOT
+    _staging_path(path).mkdir(mode=0o700)
+    return _staging_path(path) / _ROOT
 
 
 def make_top(path: Path) -> None:
     """Creates the folder for the new data unless it exists, with the owner and mode of the one at `path`; blocking."""
     with suppress(FileExistsError):
-        (fresh := _beside(path) / _ROOT).mkdir()
+        (fresh := _staging_path(path) / _ROOT).mkdir()
         info = path.lstat()
         os.chown(fresh, info.st_uid, info.st_gid)
         fresh.chmod(stat.S_IMODE(info.st_mode))
@@ -85,8 +85,8 @@ def keep_replaced(path: Path, note: FoundVolume) -> bool:
     relative = note.trash.path
     if not (_inode(path, relative) if relative else holds_data(path)):
         return False
-    note.trash.new_inode = _inode(_beside(path) / _ROOT, relative)
-    trash.write_note(_beside(path), note)
+    note.trash.new_inode = _inode(_staging_path(path) / _ROOT, relative)
+    trash.write_note(_staging_path(path), note)
     return True
 
 
@@ -96,14 +96,14 @@ def put_in_place(path: Path, replace: bool) -> None:
     Raises StorageFailure if the volume has data and `replace` is not set.
     """
     if replace:
-        with opened_top(_beside(path)) as beside, opened_top(path.parent.resolve()) as folder:
+        with opened_top(_staging_path(path)) as beside, opened_top(path.parent.resolve()) as folder:
             info = os.stat(_ROOT, dir_fd=beside, follow_symlinks=False)
             if rename_with(RENAME_EXCHANGE, beside, _ROOT.encode(), folder, os.fsencode(path.name)):
                 os.utime(path, ns=(info.st_atime_ns, info.st_mtime_ns), follow_symlinks=False)  # xfs has changed it
                 return
-        path.rename(_beside(path) / _OLD)
+        path.rename(_staging_path(path) / _OLD)
     try:
-        (_beside(path) / _ROOT).rename(path)  # onto an empty folder: rename(2) replaces it
+        (_staging_path(path) / _ROOT).rename(path)  # onto an empty folder: rename(2) replaces it
     except OSError as error:
         if error.errno in (errno.ENOTEMPTY, errno.EEXIST):
             raise StorageFailure("it holds data") from None
@@ -116,10 +116,10 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
     Without `replace`, a folder gets only the files that it lacks. Returns how many were left as they are.
     Raises StorageFailure, OSError."""
     names = [*map(os.fsencode, relative.split("/"))]
-    if not _inode(_beside(path) / _ROOT, relative):
+    if not _inode(_staging_path(path) / _ROOT, relative):
         raise NotFound(f"the backup has no {relative}")
     with ExitStack() as stack:
-        new, old = (stack.enter_context(opened_top(folder)) for folder in (_beside(path) / _ROOT, path))
+        new, old = (stack.enter_context(opened_top(folder)) for folder in (_staging_path(path) / _ROOT, path))
         while len(names) > 1 and _exists(old, names[0]):
             try:
                 new, old = (stack.enter_context(opened_folder(folder, names[:1])) for folder in (new, old))
@@ -182,7 +182,7 @@ def _exists(folder: int, name: bytes) -> bool:
 
 def commit(path: Path) -> None:
     """Makes `put_in_place` durable, before the old data leave; blocking."""
-    for folder in (path.parent, _beside(path), path):
+    for folder in (path.parent, _staging_path(path), path):
         durable.sync(folder)
 
 
@@ -197,12 +197,12 @@ def clean_up(path: Path) -> None:
     """Removes what an import has left beside the data at `path`, except replaced data; blocking."""
     recover(path)
     trash_replaced(path)
-    erase.scratch(_beside(path))
+    erase.scratch(_staging_path(path))
 
 
 def trash_replaced(path: Path) -> None:
     """Moves the data that an import has replaced to the trash; blocking."""
-    beside = _beside(path)
+    beside = _staging_path(path)
     if beside.is_symlink() or (note := trash.read_note(beside)) is None:
         return
     if (beside / _OLD).exists():
@@ -223,5 +223,5 @@ def holds_data(path: Path) -> bool:
     return not is_empty(path)
 
 
-def _beside(path: Path) -> Path:
+def _staging_path(path: Path) -> Path:
     return path.with_name(BESIDE)

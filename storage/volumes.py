@@ -107,7 +107,7 @@ class LocalVolumes:
 
     async def remove(self, volume_id: str) -> None:
         """Removes the volume and its data, if it exists."""
-        await trio.to_thread.run_sync(erase.discarded, self.path(volume_id).parent)
+        await trio.to_thread.run_sync(erase.remove_discarded, self.path(volume_id).parent)
 
     async def release(self, task_id: str) -> None:
         """Unmounts the network volumes of a task that has ended."""
@@ -312,7 +312,7 @@ def _volume_mount(path: Path, need: mount_plan.VolumeNeed) -> PreparedMount:
     if need.make_subpath:
         _make_within(path, need)
     if need.subpath:  # tasks may create symlinks, which must not lead outside, now or at mount time
-        return _mount_of(_within(path, need), need, exposed=True)
+        return _mount_of(_check_subpath(path, need), need, exposed=True)
     empty = is_empty(path)
     population.finish(path)  # after the check, which may have seen a partly filled volume
     return _mount_of(checked_folder(path), need, wants_image_content=empty and not need.no_copy)
@@ -339,7 +339,7 @@ def _mount_of(
     )
 
 
-def _within(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
+def _check_subpath(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
     try:
         top = path.parent.resolve() / path.name
         found = allowed_source(str(top / need.subpath), (top,))

@@ -110,7 +110,7 @@ class Registry:
 
 def _program() -> Path:
     """Out of its package and not installed, which would start one as a service of the machine."""
-    package = debian_packages.unpacked("docker-registry", ["docker-registry"], with_libraries=False)
+    package = debian_packages.unpack_packages("docker-registry", ["docker-registry"], with_libraries=False)
     return package / "usr/bin/docker-registry"
 
 

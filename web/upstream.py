@@ -111,9 +111,9 @@ class Upstream:
 
         attempts = 0
         patient_until_s = trio.current_time() + RATE_LIMITED_S_MAX
-        with self._counted(call):
+        with self._counting_call(call):
             while True:
-                async with self._using() as opened:
+                async with self._using_channel() as opened:
                     failure = await self._attempt(opened, call, request, noted)
                 if failure is None:
                     return
@@ -130,7 +130,7 @@ class Upstream:
                     raise failure
 
     @contextlib.contextmanager
-    def _counted(self, call: Call) -> Iterator[None]:
+    def _counting_call(self, call: Call) -> Iterator[None]:
         if len(self._calls) >= CALLS_MAX or not _threads.available_tokens:
             raise exhausted("too many calls are open; close some tabs or streams")
         with trio.move_on_after(call.timeout_s or math.inf) as scope:
@@ -140,7 +140,7 @@ class Upstream:
             finally:
                 self._calls.remove(scope)
         if scope.cancelled_caught:
-            raise _ended() if self._closed else Failure(StatusCode.DEADLINE_EXCEEDED, "no answer in time")
+            raise _session_ended() if self._closed else Failure(StatusCode.DEADLINE_EXCEEDED, "no answer in time")
 
     async def _attempt(
         self, opened: _Opened, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
@@ -187,7 +187,7 @@ class Upstream:
             opened.connection.close()
 
     @contextlib.asynccontextmanager
-    async def _using(self) -> AsyncIterator[_Opened]:
+    async def _using_channel(self) -> AsyncIterator[_Opened]:
         opened = await self._current()
         opened.calls += 1
         try:
@@ -211,7 +211,7 @@ class Upstream:
             if self._closed:
                 self._retire()
             if self._opened is None:
-                raise _ended()
+                raise _session_ended()
             return self._opened
 
     async def _open(self) -> None:
@@ -236,5 +236,5 @@ class Upstream:
                 opened.connection.close()
 
 
-def _ended() -> Failure:
+def _session_ended() -> Failure:
     return unauthenticated("the session has ended")

@@ -150,14 +150,14 @@ tls: {certificates: [{certFile: "@folder/chain.pem", keyFile: "@folder/key.pem"}
 @cache
 def from_debian(program: str, package: str = "") -> list[str]:
     """Returns the command for usr/bin/NAME or usr/sbin/NAME from `package`, which defaults to NAME."""
-    tree = debian_packages.unpacked(Path(program).name, [package or Path(program).name])
+    tree = debian_packages.unpack_packages(Path(program).name, [package or Path(program).name])
     libraries = ":".join(map(str, debian_packages.library_folders(tree)))
     return ["env", f"LD_LIBRARY_PATH={libraries}", str(tree / program)]
 
 
 def backend_image() -> RootFilesystem:
     root = base_root()
-    tree = debian_packages.unpacked("nginx", ["nginx"])
+    tree = debian_packages.unpack_packages("nginx", ["nginx"])
     debian_packages.add_program(root, tree / "usr/sbin/nginx", "usr/bin/nginx", tree)
     root.add_text("etc/nginx.conf", BACKEND)
     return root

@@ -21,7 +21,7 @@ from bench.process_cost import cpu_percent, programs_beside
 from bench.programs import ROOT, wait
 from bench.size import sized
 from bench.table import Report, Row, quotient
-from lab.debian_packages import unpacked
+from lab.debian_packages import unpack_packages
 from lab.images import base_root
 from lab.layout import LabError
 
@@ -111,7 +111,9 @@ def _bare_build(build: Path) -> Path:
 @contextlib.contextmanager
 def _scraped(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
     """Runs Prometheus and the node exporter on the host, and yields the command for a query."""
-    programs = unpacked("prometheus", ["prometheus", "prometheus-node-exporter"], with_libraries=False) / "usr/bin"
+    programs = (
+        unpack_packages("prometheus", ["prometheus", "prometheus-node-exporter"], with_libraries=False) / "usr/bin"
+    )
     (folder / "token").write_text(side.fairway("auth", "token", "create", "prometheus", "--role", "viewer", "-q"))
     (folder / "ca.pem").write_text(side.fairway("metrics", "--print", "ca"))
     (folder / "rules.yaml").write_text(side.fairway("metrics", "--print", "rules"))

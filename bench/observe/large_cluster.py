@@ -20,7 +20,7 @@ from typing import Any, cast
 import trio
 
 from daemon.access.audit.index import AuditIndex
-from daemon.access.dispatch import dispatched
+from daemon.access.dispatch import wrap_handlers
 from daemon.leader.context import VoterContext
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.log import EventLog
@@ -166,7 +166,7 @@ def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
     handlers: dict[str, Any] = defaultdict(lambda: refuse, get_context=get_context)
     for name in (Method.of(method).python_name for method in CONTROL.methods):
         handlers.update((name, getattr(service, name)) for service in real if hasattr(service, name))
-    return SimpleNamespace(**dispatched(voter, handlers, []))
+    return SimpleNamespace(**wrap_handlers(voter, handlers, []))
 
 
 async def _serve(folder: Path) -> None:

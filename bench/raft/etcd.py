@@ -29,7 +29,7 @@ class EtcdMembers:
     name = "etcd"
 
     def __init__(self, folder_above: Path) -> None:
-        self._program = debian_packages.unpacked("etcd", ["etcd-server"], with_libraries=False) / "usr/bin/etcd"
+        self._program = debian_packages.unpack_packages("etcd", ["etcd-server"], with_libraries=False) / "usr/bin/etcd"
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-etcd-", dir=folder_above))
         ports = free_ports(2 * len(NAMES))
         self._client_ports = dict(zip(NAMES, ports[: len(NAMES)], strict=True))

@@ -22,7 +22,7 @@ from daemon.node.config.sections import Config
 from daemon.node.host.description import fairway_version
 from daemon.node.host.state_parts import follow_digests
 from daemon.node.identity import keys, tokens
-from daemon.node.join_port.client import ask
+from daemon.node.join_port.client import request_join_port
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX
 from daemon.node.rpc.peers import Peers
 from proto import objects_pb2 as objects
@@ -138,7 +138,7 @@ class Host:
             join_port=CONFIG.join.port,
             description=self._description,
         )
-        reply, greeting = await ask(
+        reply, greeting = await request_join_port(
             voter, CONFIG.join.port, [token.ca_sha256], request, unix_ms(), self._machine.sockets
         )
         self._peers = self._machine.peers(bundle_of(greeting), keys.private_key_pem(key), reply.certificate_pem)

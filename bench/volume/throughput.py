@@ -56,7 +56,7 @@ def with_a_copy() -> Iterator[Row]:
 
 
 def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], host_count: int) -> Iterator[Row]:
-    tree = debian_packages.unpacked("fio", ["fio"])
+    tree = debian_packages.unpack_packages("fio", ["fio"])
     root = base_root()
     debian_packages.add_program(root, tree / "usr/bin/fio", "usr/bin/fio", tree)
     root.folders[PATH.lstrip("/")] = 0o755

@@ -53,23 +53,23 @@ def find(operation: str, environment: Mapping[str, str], named: str = "") -> Bui
         program = shutil.which(wanted)
         if program is None:
             raise CommandFailed(operation, f"{wanted} is not installed")
-        return _checked(kind, program)
+        return _detect_builder(kind, program)
     for name, kind in PROGRAMS.items():
         program = shutil.which(name)
         if program is None:
             continue
-        builder = _checked(kind, program)
+        builder = _detect_builder(kind, program)
         # The Docker CLI may be installed without the daemon that it needs.
         if not builder.is_docker or _succeeds(program, "version", "--format", "{{.Server.Version}}"):
             return builder
     return None
 
 
-def _checked(kind: Kind, program: str) -> Builder:
+def _detect_builder(kind: Kind, program: str) -> Builder:
     """Detects the actual builder: podman-docker installs Podman as `docker`, and buildx is an optional plugin."""
     if kind is not Kind.BUILDX:
         return _with_pull_option(kind, program)
-    if "podman" in _said(program, "--version").lower():
+    if "podman" in _command_output(program, "--version").lower():
         return _with_pull_option(Kind.PODMAN, program)
     return Builder(Kind.BUILDX if _succeeds(program, "buildx", "version") else Kind.DOCKER, program)
 
@@ -85,7 +85,7 @@ def _succeeds(*command: str) -> bool:
     return _run(*command).returncode == 0
 
 
-def _said(*command: str) -> str:
+def _command_output(*command: str) -> str:
     return _run(*command).stdout
 
 

@@ -38,7 +38,7 @@ def choose(name: str, known: KnownImages, here: ImageBuild, may_build: Callable[
     if named is not None and _is_asked_for(named.build, here, no_build, is_prebuilt):
         return Choice(named, _difference(name, named.build, here))
     if named is not None and not here.sources:
-        if named.build.app == here.app or _same(named, running):
+        if named.build.app == here.app or _same_image(named, running):
             return Choice(named)
         if running is None or is_prebuilt or (no_build and not known.is_of_preview):
             return Choice(named, f"image {name} was built for app {named.build.app}, and its sources are not here")
@@ -49,7 +49,7 @@ def choose(name: str, known: KnownImages, here: ImageBuild, may_build: Callable[
             return Choice(image)
     if named is None:
         return Choice()
-    if is_prebuilt and not _same(named, running):
+    if is_prebuilt and not _same_image(named, running):
         mismatch = f"image {name} was built by `fairway build` from other files than those here"
         if may_build():
             return Choice(None, f"{mismatch}, so it is built again; `fairway deploy --no-build` takes it as it is")
@@ -86,5 +86,5 @@ def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool, is_on_off
     return is_on_offer and (no_build or not build.sources or (bool(here.commit) and build.commit == here.commit))
 
 
-def _same(one: Image, other: Image | None) -> bool:
+def _same_image(one: Image, other: Image | None) -> bool:
     return other is not None and one.manifest_digest == other.manifest_digest

@@ -67,7 +67,7 @@ def provide_images(
     """
     app = request.app.name
     operation = f"deploy {request.app.name}"
-    pulled_from_registry = partial(_pulled, cluster, app, stream)
+    pulled_from_registry = partial(_try_pull, cluster, app, stream)
     needs = _needs(model, request, cluster, when, builder_name, pulls, partial(pulled_from_registry, True))
     own = {name for name in needs.images if not model.data["services"][name].get("image")}
     local = {needs.images[name] for name in own} | set(request.image_digests)
@@ -211,7 +211,7 @@ class _ClusterImages:
             return False
 
 
-def _pulled(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:
+def _try_pull(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:
     """Tries to pull the image, as Compose does before building, and returns whether that succeeded."""
     try:
         reply = pulling.pull(cluster, image, refresh, stream, app)

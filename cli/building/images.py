@@ -49,14 +49,14 @@ def build(builder: Builder, order: Order, stream: TextIO) -> str:
         command += ["--tag", order.image, *order.options]
         command += ["--load"] if builder.kind.value.endswith("buildx") else []
         command += [] if builder.is_docker else ["--iidfile", str(id_file)]
-        code = _shown([*command, order.context], order, stream)
+        code = _run_builder([*command, order.context], order, stream)
         if code != 0:
             raise CommandFailed(f"build {order.image}", f"{builder.kind.value} failed (exit code {code}); see above")
         # Without a tag, `docker save` would export every tag of the repository.
         return with_tag(order.image) if builder.is_docker else id_file.read_text().strip()
 
 
-def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
+def _run_builder(command: Sequence[str], order: Order, stream: TextIO) -> int:
     """Runs the builder and returns its exit code. Output goes to `stream`, live if that has a file descriptor."""
     try:
         target: int | None = stream.fileno()
@@ -81,7 +81,7 @@ def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
 
 def load(builder: Builder, order: Order, built: str, described: ImageBuild, cluster: Cluster, stream: TextIO) -> str:
     """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
-    found = inspected(cluster, order.image, described.app)
+    found = inspect_image(cluster, order.image, described.app)
     if found is not None and _image_id(builder, built) == hashlib.sha256(found.config).hexdigest():
         print(f"{order.image} has not changed", file=stream)
         digest = found.image.manifest_digest
@@ -131,7 +131,7 @@ def _image_id(builder: Builder, built: str) -> str:
     return done.stdout.strip().removeprefix("sha256:")
 
 
-def inspected(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:
+def inspect_image(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:
     """Inspects an image in the cluster. Returns None if `app` has no image with this name."""
     request = control_pb2.InspectImageRequest(image=image, app=app)
     try:

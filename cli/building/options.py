@@ -99,7 +99,7 @@ def options_of(builder: Builder, section: Mapping[str, Any], around: BuildRefere
 Write = Callable[[Any, Builder, BuildReferences], list[str]]
 
 
-def _each(flag: str, text: Callable[[str], str] = str) -> Write:
+def _flag_per_value(flag: str, text: Callable[[str], str] = str) -> Write:
     return lambda value, _builder, _around: [word for entry in value for word in (flag, text(str(entry)))]
 
 
@@ -113,11 +113,11 @@ def _pairs(flag: str) -> Write:
     return write
 
 
-def _one(flag: str) -> Write:
+def _flag_with_value(flag: str) -> Write:
     return lambda value, _builder, _around: [flag, str(value)]
 
 
-def _alone(flag: str) -> Write:
+def _bare_flag(flag: str) -> Write:
     return lambda _value, _builder, _around: [flag]
 
 
@@ -182,21 +182,21 @@ def _cache(flag: str) -> Write:
 _OWN = frozenset({"context", "dockerfile", "dockerfile_inline", "tags", "platforms", "pull"})
 _KEYS: dict[str, tuple[tuple[Kind, ...], Write]] = {
     "args": (_ALL, _pairs("--build-arg")),
-    "target": (_ALL, _one("--target")),
+    "target": (_ALL, _flag_with_value("--target")),
     "labels": (_ALL, _pairs("--label")),
-    "no_cache": (_ALL, _alone("--no-cache")),
+    "no_cache": (_ALL, _bare_flag("--no-cache")),
     "network": (_ALL, _network),
-    "extra_hosts": (_ALL, _each("--add-host", lambda entry: entry.replace("=", ":", 1))),
-    "shm_size": (_ALL, _one("--shm-size")),
+    "extra_hosts": (_ALL, _flag_per_value("--add-host", lambda entry: entry.replace("=", ":", 1))),
+    "shm_size": (_ALL, _flag_with_value("--shm-size")),
     "ulimits": (_ALL, _ulimits),
     "cache_from": (_ALL, _cache("--cache-from")),
     "cache_to": ((Kind.BUILDX, *_CONTAINERS), _cache("--cache-to")),
-    "ssh": ((Kind.BUILDX, *_CONTAINERS), _each("--ssh")),
+    "ssh": ((Kind.BUILDX, *_CONTAINERS), _flag_per_value("--ssh")),
     "secrets": ((Kind.BUILDX, *_CONTAINERS), _secrets),
     "additional_contexts": ((Kind.BUILDX, *_CONTAINERS), _contexts),
-    "isolation": ((Kind.DOCKER, *_CONTAINERS), _one("--isolation")),
-    "entitlements": ((Kind.BUILDX,), _each("--allow")),
+    "isolation": ((Kind.DOCKER, *_CONTAINERS), _flag_with_value("--isolation")),
+    "entitlements": ((Kind.BUILDX,), _flag_per_value("--allow")),
     "provenance": ((Kind.BUILDX,), _equals("--provenance")),
     "sbom": ((Kind.BUILDX,), _equals("--sbom")),
-    "privileged": ((), _alone("")),
+    "privileged": ((), _bare_flag("")),
 }

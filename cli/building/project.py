@@ -84,7 +84,7 @@ def build(
     build_sections = sections(model)
     names = {name: image_of(model, name, app) for name in model.data["services"]}
     surroundings = BuildReferences(_secrets(model), names)
-    ordered = list(dict.fromkeys(_ordered(build_sections, services)))
+    ordered = list(dict.fromkeys(_dependency_order(build_sections, services)))
     architectures = _architectures(cluster) if ordered else frozenset()
     orders: dict[str, images.Order] = {}
     fingerprints: dict[str, str] = {}  # of the build options, including those from the command line
@@ -141,13 +141,13 @@ def build(
     return digests
 
 
-def _ordered(
+def _dependency_order(
     found: Mapping[str, Mapping[str, Any]], services: Iterable[str], above: Collection[str] = ()
 ) -> Iterator[str]:
     """Yields each service after the services that its build depends on."""
     for name in services:
         if name in found and name not in above:
-            yield from _ordered(found, needed_services(found[name]), {*above, name})
+            yield from _dependency_order(found, needed_services(found[name]), {*above, name})
             yield name
 
 

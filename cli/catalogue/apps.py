@@ -16,19 +16,19 @@ from cli.catalogue.command import (
     YES,
     Command,
     OneName,
-    accepted,
+    compatibility_flag,
     flag,
     host_option,
     option,
     regions,
-    repeated,
+    repeatable,
 )
 
 # As in `docker exec` and `docker run`.
 PROCESS = (
     flag("-i", "--interactive", help="pass standard input to the command (default if it is redirected)"),
     flag("-t", "--tty", help="give the command a terminal"),
-    repeated("-e", "--env", metavar="NAME=VALUE", help="set an environment variable; may be repeated"),
+    repeatable("-e", "--env", metavar="NAME=VALUE", help="set an environment variable; may be repeated"),
     option("-u", "--user", default="", help="user name or UID[:GID] (default: the container's user)"),
     option("-w", "--workdir", default="", help="working directory"),
 )
@@ -111,8 +111,8 @@ APPS: tuple[Command, ...] = (
             ),
             regions("deploy:deploy", "deploy to these regions in turn, each with its compose.REGION.yaml"),
             flag("--rollback", help="with --regions: after a failure, roll back the regions that were changed"),
-            accepted("--prune", "--remove-orphans"),
-            accepted("--wait"),
+            compatibility_flag("--prune", "--remove-orphans"),
+            compatibility_flag("--wait"),
             OUTPUT,
         ),
         method="DeployApp",
@@ -189,7 +189,7 @@ APPS: tuple[Command, ...] = (
             flag("--no-interpolate", help="do not resolve variables"),
             flag("--no-path-resolution", help="do not resolve paths"),
             flag("--no-consistency", help="do not check references between services, networks and volumes"),
-            accepted("--no-normalize", "--no-env-resolution"),
+            compatibility_flag("--no-normalize", "--no-env-resolution"),
         ),
     ),
     Command(
@@ -201,7 +201,7 @@ APPS: tuple[Command, ...] = (
             *COMPOSE,
             flag("-v", "--volumes", help="also move the app's volumes to the trash"),
             YES,
-            accepted("--remove-orphans"),
+            compatibility_flag("--remove-orphans"),
             DETACH,
             TIMEOUT,
             OUTPUT,
@@ -241,7 +241,7 @@ APPS: tuple[Command, ...] = (
         (
             *PROCESS,
             option("--index", metavar="N", default="", help="task number, as in SERVICE.N"),
-            accepted("-T", "--no-TTY"),
+            compatibility_flag("-T", "--no-TTY"),
             option("target", metavar="TASK|SERVICE"),
             option("command", metavar="-- COMMAND", nargs="...", help="command and arguments"),
         ),
@@ -264,8 +264,8 @@ APPS: tuple[Command, ...] = (
             ),
             DETACH,
             option("--entrypoint", metavar="COMMAND", help="replace the entrypoint, and drop the default command"),
-            accepted("--rm", "--no-deps"),
-            accepted("-T", "--no-TTY"),
+            compatibility_flag("--rm", "--no-deps"),
+            compatibility_flag("-T", "--no-TTY"),
             option("target", metavar="SERVICE|IMAGE"),
             option(
                 "command",

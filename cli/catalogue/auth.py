@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, OneName, flag, option, repeated
+from cli.catalogue.command import OUTPUT, QUIET, Command, OneName, flag, option, repeatable
 from cli.catalogue.rotation import ROTATION
 
 ROLES = ("viewer", "deployer", "developer", "admin")  # copied from proto/rules/roles.py, so help need not import it
 _ACCOUNTS, _GRANTS, _OWN = (f"cli.commands.auth.{module}:" for module in ("accounts", "grants", "own"))
 _NAME = option("name", metavar="NAME", help="name of the account")
 _APP = option("--app", action=OneName, metavar="APP", help="limit the grant to this app of the tenant")
-_USE = repeated(
+_USE = repeatable(
     "--use",
     metavar="KIND/NAME",
     help="with --app: a secret, config, volume, network or image that it may use besides its own; may be repeated",
@@ -19,9 +19,9 @@ GRANT = (
     _APP,
     _USE,
     flag("--previews", help="with --app: it may change only apps that expire"),
-    repeated("--domain", metavar="DOMAIN", help="with --app: it may add routes only in this domain; may be repeated"),
+    repeatable("--domain", metavar="DOMAIN", help="with --app: it may add routes only in this domain; may be repeated"),
 )
-ADDRESS = repeated(
+ADDRESS = repeatable(
     "--address",
     metavar="HOST[:API_PORT[:JOIN_PORT]]",
     help="reach the cluster here instead of at the voters' own addresses (NAT, DNS); may be repeated",

@@ -16,7 +16,7 @@ from cli.catalogue.command import (
     flag,
     option,
     regions,
-    repeated,
+    repeatable,
 )
 
 _REASON = option("--reason", metavar="TEXT", default="", help="tell other operators why; shown by host ls and show")
@@ -85,7 +85,7 @@ CLUSTER: tuple[Command, ...] = (
                 choices=["none", "wireguard"],
                 help="of traffic between hosts (default: none; if strict, wireguard if hosts have public addresses)",
             ),
-            repeated(
+            repeatable(
                 "--trusted-cidr", metavar="CIDR", help="external network that may reach tasks directly; may be repeated"
             ),
             flag(

@@ -82,7 +82,7 @@ def flag(*names: str, help: str, also: tuple[str, ...] = ()) -> Option:
     return Option(names, {"action": "store_true", "help": help}, also)
 
 
-def repeated(*names: str, metavar: str, help: str, also: tuple[str, ...] = ()) -> Option:
+def repeatable(*names: str, metavar: str, help: str, also: tuple[str, ...] = ()) -> Option:
     return Option(names, {"action": "append", "default": [], "metavar": metavar, "help": help}, also)
 
 
@@ -90,7 +90,7 @@ def host_option(help: str) -> Option:
     return option("--host", dest="node", metavar="HOST", default="", help=help, also=("--node",))
 
 
-def accepted(*names: str) -> Option:
+def compatibility_flag(*names: str) -> Option:
     """Returns a hidden flag for compatibility with other tools. It asks for what Fairway does anyway."""
     return Option(names, {"action": "store_true", "help": argparse.SUPPRESS})
 
@@ -110,7 +110,7 @@ ALL_TENANTS = flag("-A", "--all-tenants", help="include all tenants that you can
 YES = flag("-y", "--yes", help="do not ask on a terminal before data are removed")
 DETACH = flag("-d", "--detach", help="return immediately instead of waiting for the result")
 TIMEOUT = option("--timeout", metavar="DURATION", default="10m", help="stop waiting after this long (default 10m)")
-LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label on this host; may be repeated")
+LABEL = repeatable("--label", metavar="NAME=VALUE", help="set a label on this host; may be repeated")
 PUBLIC_ADDRESS = option(
     "--public-address",
     metavar="ADDRESS[:PORT]",
@@ -142,8 +142,8 @@ COMPOSE = (
         help="Compose file (same as FILE); may be repeated",
         also=("-c", "--compose-file"),
     ),
-    repeated("--profile", metavar="PROFILE", help="enable a profile; may be repeated"),
-    repeated("--env-file", metavar="FILE", help="read variables from FILE instead of .env; may be repeated"),
+    repeatable("--profile", metavar="PROFILE", help="enable a profile; may be repeated"),
+    repeatable("--env-file", metavar="FILE", help="read variables from FILE instead of .env; may be repeated"),
     NAME,
     option(
         "--project-directory",
@@ -151,7 +151,7 @@ COMPOSE = (
         default="",
         help="folder of .env and relative paths (default: the folder of the first file)",
     ),
-    repeated("--allow-read", metavar="FOLDER", help="let the files read FOLDER outside the project; may be repeated"),
+    repeatable("--allow-read", metavar="FOLDER", help="let the files read FOLDER outside the project; may be repeated"),
 )
 BUILDER = option(
     "--builder",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, host_option, option, repeated
+from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, host_option, option, repeatable
 
 _VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
 _NAME = option("name", metavar="NAME")
@@ -25,7 +25,9 @@ ACCESS_OPTIONS = (
         "--ssh-key-file", metavar="FILE", default="", help="private key for sftp (default: that of root on each host)"
     ),
     option("--known-hosts-file", metavar="FILE", default="", help="host keys for sftp (default: as root on each host)"),
-    repeated("--option", metavar="KEY=VALUE", help="extended option of restic, such as s3.region=...; may be repeated"),
+    repeatable(
+        "--option", metavar="KEY=VALUE", help="extended option of restic, such as s3.region=...; may be repeated"
+    ),
 )
 SCHEDULE_OPTIONS = (
     option("--schedule", metavar="CRON", default="", help='when to back it up, such as "0 3 * * *"'),
@@ -62,7 +64,7 @@ DATA_BACKUPS: tuple[Command, ...] = (
         (
             _NAME,
             *ACCESS_OPTIONS,
-            repeated(
+            repeatable(
                 "--for-tenant",
                 metavar="TENANT",
                 help="let this tenant use it, and of a new target no other; may be repeated",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from cli.catalogue.command import Command, Option, flag, option, repeated
+from cli.catalogue.command import Command, Option, flag, option, repeatable
 
 
 def options_of(command: Command) -> tuple[Option, ...]:
@@ -30,7 +30,7 @@ def _form_options(place: str) -> Iterator[Option]:
         if isinstance(field.kind, Flag):
             yield flag(name, help=description)
         elif isinstance(field.kind, TextList | SealedLines):
-            yield repeated(name, metavar=metavar, help=f"{description}; may be repeated")
+            yield repeatable(name, metavar=metavar, help=f"{description}; may be repeated")
         else:
             suffix = "; - for standard input" if isinstance(field.kind, Sealed) else ""
             yield option(name, metavar=metavar, default="", required=field.key in required, help=description + suffix)

@@ -10,11 +10,11 @@ from cli.catalogue.command import (
     QUIET,
     WIDE,
     Command,
-    accepted,
+    compatibility_flag,
     flag,
     option,
     regions,
-    repeated,
+    repeatable,
 )
 
 CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
@@ -53,7 +53,7 @@ IMAGES: tuple[Command, ...] = (
             *COMPOSE,
             flag("--no-cache", help="do not use the build cache"),
             flag("--pull", help="always pull newer versions of base images"),
-            repeated("--build-arg", metavar="NAME=VALUE", help="set a build argument; may be repeated"),
+            repeatable("--build-arg", metavar="NAME=VALUE", help="set a build argument; may be repeated"),
             BUILDER,
             flag("-q", "--quiet", help="print only image names"),
         ),
@@ -159,7 +159,7 @@ IMAGES: tuple[Command, ...] = (
                 "--older-than", metavar="DURATION", default="1h", help="remove only images older than this (default 1h)"
             ),
             flag("--dry-run", help="only show what would be removed"),
-            accepted("-a", "--all", "-f", "--force"),
+            compatibility_flag("-a", "--all", "-f", "--force"),
             OUTPUT,
         ),
         method="RemoveImage",
@@ -208,7 +208,7 @@ IMAGES: tuple[Command, ...] = (
             flag("--secure", help="use HTTPS again"),
             option("--ca", metavar="FILE", default="", help="PEM file of an additional CA to trust"),
             flag("--no-ca", help="remove the additional CA"),
-            repeated(
+            repeatable(
                 "--mirror",
                 metavar="HOST[/PATH]",
                 help="registry to try first; may be repeated; replaces existing mirrors",

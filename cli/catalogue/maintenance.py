@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import DETACH, NODE, OUTPUT, QUIET, Command, Option, flag, option, repeated
+from cli.catalogue.command import DETACH, NODE, OUTPUT, QUIET, Command, Option, flag, option, repeatable
 from cli.catalogue.upgrade import ALLOW_DOWNGRADE, SHA256, UPGRADE, UPGRADE_FAIRWAY
 
 _WHICH = "name of the run (default: the open one, or else the last)"
@@ -52,7 +52,7 @@ MAINTENANCE: tuple[Command, ...] = (
         "Show the output of a run's commands.",
         ("", "run-3 --host host-2"),
         _RUN,
-        repeated("--host", metavar="HOST", help="only this host; may be repeated"),
+        repeatable("--host", metavar="HOST", help="only this host; may be repeated"),
         flag("-f", "--follow", help="keep printing until the run ends or pauses"),
     ),
     _command("pause", "Pause a run. Hosts that are in progress finish.", ("",), _RUN, OUTPUT),

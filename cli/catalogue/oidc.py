@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.auth import ADDRESS, GRANT
-from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeatable
 
 _LOGIN = "cli.commands.auth.login:"
 _PROVIDERS = "cli.commands.auth.providers:"
@@ -19,7 +19,7 @@ _SETTINGS = (
     ),
     option("--client-secret-file", metavar="FILE", help="file with the client's secret, or - for standard input"),
     option("--ca-file", metavar="FILE", help="trust only these CAs for the provider's HTTPS"),
-    repeated("--scope", metavar="SCOPE", help="ask for this scope instead of the usual ones; may be repeated"),
+    repeatable("--scope", metavar="SCOPE", help="ask for this scope instead of the usual ones; may be repeated"),
     option(
         "--groups-claim", metavar="CLAIM", help="claim with the groups, such as realm_access.roles (default groups)"
     ),
@@ -114,7 +114,7 @@ OIDC: tuple[Command, ...] = (
             option("--branch", metavar="PATTERN", help="jobs for this branch"),
             option("--tag", metavar="PATTERN", help="jobs for this tag"),
             option("--environment", metavar="PATTERN", help="jobs that deploy to this environment"),
-            repeated("--claim", metavar="NAME=PATTERN", help="tokens with this claim; may be repeated"),
+            repeatable("--claim", metavar="NAME=PATTERN", help="tokens with this claim; may be repeated"),
             *GRANT,
             OUTPUT,
         ),

@@ -58,11 +58,11 @@ def _page(word: str) -> Iterator[str]:
 def _command(command: Command) -> Iterator[str]:
     options = [option for option in options_of(command) if not option.hidden]
     needed = [option for option in options if not option.names[0].startswith("-") or option.settings.get("required")]
-    usage = ["fairway", command.path, *["[OPTIONS]"] * (needed != options), *map(_spelling, needed)]
+    usage = ["fairway", command.path, *["[OPTIONS]"] * (needed != options), *map(_format_option, needed)]
     yield from (_text(command.help), "", "```sh", *command.examples, "```", "", f"Usage: `{' '.join(usage)}`", "")
     rows = [
         # GitHub ends a cell at a bar within a code span, and MkDocs would show the backslash of an escaped one.
-        f"`{_spelling(option).replace('|', ' or ')}` | {_text(option.settings.get('help', '').replace('%%', '%'))}"
+        f"`{_format_option(option).replace('|', ' or ')}` | {_text(option.settings.get('help', '').replace('%%', '%'))}"
         for option in options
         if "help" in option.settings or option not in needed
     ]
@@ -70,7 +70,7 @@ def _command(command: Command) -> Iterator[str]:
         yield from (*_table("Argument | Description", rows), "")
 
 
-def _spelling(option: Option) -> str:
+def _format_option(option: Option) -> str:
     settings = option.settings
     choices = f"{{{','.join(settings['choices'])}}}" if "choices" in settings else ""
     value = settings.get("metavar") or choices or option.names[-1].lstrip("-").upper()

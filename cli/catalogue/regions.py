@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.catalogue.auth import ADDRESS, ROLES
-from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeatable
 
 _REGIONS = "cli.commands.regions:"
 _NAME = option("name", metavar="REGION", help="name of the other region")
@@ -59,7 +59,7 @@ REGIONS: tuple[Command, ...] = (
         f"{_REGIONS}update",
         "Set the addresses at which another region is tried, besides those that it reports. Without any, clear them.",
         ("fairway region update us --address us.example.com", "fairway region update us"),
-        (_NAME, repeated("--address", metavar="HOST[:API_PORT[:JOIN_PORT]]", help="may be repeated"), OUTPUT),
+        (_NAME, repeatable("--address", metavar="HOST[:API_PORT[:JOIN_PORT]]", help="may be repeated"), OUTPUT),
     ),
     Command(
         "region rm",

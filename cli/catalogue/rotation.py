@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, Command, flag, repeated
+from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, Command, flag, repeatable
 
 _RUN = "cli.commands.auth.rotation:"
 _COMMON = (
-    repeated("--skip", metavar="HOST", help="do not wait for this host, which catches up later; may be repeated"),
+    repeatable("--skip", metavar="HOST", help="do not wait for this host, which catches up later; may be repeated"),
     DETACH,
     TIMEOUT,
     OUTPUT,

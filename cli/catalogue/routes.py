@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, flag, option, repeatable
 
 ROUTES: tuple[Command, ...] = (
     Command(
@@ -65,7 +65,7 @@ ROUTES: tuple[Command, ...] = (
         "Prepare a new CA for routes with tls: cluster, and switch to it when clients trust it.",
         ("fairway route rotate-ca --domain internal.example.com", "fairway route rotate-ca --finish"),
         (
-            repeated(
+            repeatable(
                 "--domain",
                 metavar="DOMAIN",
                 help="limit the new CA to this domain (default: as before); may be repeated",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, Option, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, Option, flag, option, repeatable
 
 
 def _name(word: str) -> Option:
@@ -13,7 +13,7 @@ _FILE = option("file", metavar="FILE", help="file with the content (up to 500 Ki
 
 
 def _create(word: str, help: str, examples: tuple[str, ...]) -> Command:
-    labels = repeated("-l", "--label", metavar="NAME=VALUE", help=f"set a label on the {word}; may be repeated")
+    labels = repeatable("-l", "--label", metavar="NAME=VALUE", help=f"set a label on the {word}; may be repeated")
     options = (_name(word), _FILE, labels, OUTPUT)
     return Command(f"{word} create", "cli.commands.files:create", help, examples, options)
 

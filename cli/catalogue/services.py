@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, accepted, flag, option
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, compatibility_flag, flag, option
 
 _SERVICE = option("service", metavar="SERVICE|APP/SERVICE")
 
@@ -33,7 +33,11 @@ SERVICES: tuple[Command, ...] = (
         "cli.commands.remove:service_rm",
         "Stop and remove services. Volumes are kept.",
         ("fairway service rm shop/web",),
-        (option("services", metavar="SERVICE|APP/SERVICE", nargs="+"), accepted("-f", "--force", "-y"), OUTPUT),
+        (
+            option("services", metavar="SERVICE|APP/SERVICE", nargs="+"),
+            compatibility_flag("-f", "--force", "-y"),
+            OUTPUT,
+        ),
         method="RemoveService",
     ),
     Command(

@@ -13,7 +13,7 @@ from cli.catalogue.command import (
     flag,
     host_option,
     option,
-    repeated,
+    repeatable,
 )
 from cli.catalogue.data_backups import RESTORE_OPTIONS, SCHEDULE_OPTIONS
 
@@ -21,7 +21,7 @@ _APP = option("app", metavar="APP", nargs="?", default="", help="limit to this a
 _NAMES = option("names", metavar="NAME", nargs="+")
 _VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
 _SNAPSHOT = option("--snapshot", metavar="SNAPSHOT", default="", help="use this snapshot instead of the present state")
-_LABEL = repeated("--label", metavar="NAME=VALUE", help="set a label; may be repeated")
+_LABEL = repeatable("--label", metavar="NAME=VALUE", help="set a label; may be repeated")
 
 STORED: tuple[Command, ...] = (
     Command(
@@ -65,7 +65,7 @@ STORED: tuple[Command, ...] = (
             _NAMES,
             _LABEL,
             option("-d", "--driver", metavar="DRIVER", default="", help="local (default), image, memory, block or csi"),
-            repeated("--opt", metavar="NAME=VALUE", help="option of the driver; may be repeated"),
+            repeatable("--opt", metavar="NAME=VALUE", help="option of the driver; may be repeated"),
             host_option("create it now on this host"),
             option("--backup-to", dest="to", metavar="TARGET", default="", help="target for its backups"),
             *SCHEDULE_OPTIONS,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, OneName, flag, option, repeated
+from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, OneName, flag, option, repeatable
 from spec.stored import STORED
 
 INSPECTED = tuple(kind.noun for kind in STORED)
@@ -116,7 +116,7 @@ HANDS: tuple[Command, ...] = (
                 default="",
                 help="toolbox image, pulled if missing (default: $FAIRWAY_DEBUG_IMAGE or busybox:latest)",
             ),
-            repeated("-e", "--env", metavar="NAME=VALUE", help="set an environment variable; may be repeated"),
+            repeatable("-e", "--env", metavar="NAME=VALUE", help="set an environment variable; may be repeated"),
             option("-u", "--user", default="", help="user name or UID[:GID] (default: root)"),
             option("target", metavar="TASK|SERVICE", help="task, or a service for its first running task"),
             option(
@@ -198,7 +198,7 @@ HANDS: tuple[Command, ...] = (
                 choices=["service", "slot", "host", "route", "volume"],
                 help="show the history of each of these (default: service); for hosts and volumes, name those",
             ),
-            repeated("--metric", metavar="NAME", help="show the history of this metric, such as network_in"),
+            repeatable("--metric", metavar="NAME", help="show the history of this metric, such as network_in"),
             ALL_TENANTS,
             OUTPUT,
         ),

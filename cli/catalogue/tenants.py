@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeated
+from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeatable
 
 _RUN = "cli.commands.tenants.manage:"
 _FORM = "spec.tenants:SETTINGS"
@@ -31,7 +31,7 @@ TENANTS: tuple[Command, ...] = (
         ),
         (
             _TENANT,
-            repeated(
+            repeatable(
                 "--remove", metavar="OPTION[=VALUE]", help="reset an option, or remove one value; may be repeated"
             ),
             _DRY_RUN,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.catalogue.command import OUTPUT, Command, flag, option, repeated
+from cli.catalogue.command import OUTPUT, Command, flag, option, repeatable
 
 UI: tuple[Command, ...] = (
     Command(
@@ -37,7 +37,7 @@ UI: tuple[Command, ...] = (
                 default="",
                 help="cluster, letsencrypt or another issuer (default: as before, at first cluster)",
             ),
-            repeated(
+            repeatable(
                 "--allow-from", metavar="CIDR", help="refuse other addresses; may be repeated; 'all' lifts the limit"
             ),
             OUTPUT,

@@ -64,7 +64,7 @@ def silence(options: argparse.Namespace) -> int:
     return output.print_result(
         options,
         reply,
-        f"Silenced {_matched(reply.silence)} for {humanize.duration(duration_ms)}; "
+        f"Silenced {_format_silence_scope(reply.silence)} for {humanize.duration(duration_ms)}; "
         f"this matches {humanize.plural(reply.alert_count, 'alert')} now.\n"
         f"To end it: fairway alert unsilence {reply.silence.meta.id[:ID_CHARACTERS]}",
     )
@@ -78,7 +78,7 @@ def silences(options: argparse.Namespace) -> int:
         ("ID", "MATCHES", "ENDS IN", "BY", "COMMENT"),
         lambda entry: (
             entry.meta.id[:ID_CHARACTERS],
-            _matched(entry),
+            _format_silence_scope(entry),
             humanize.duration(entry.ends_unix_ms - clock.unix_ms()),
             entry.created_by,
             entry.comment,
@@ -90,10 +90,10 @@ def silences(options: argparse.Namespace) -> int:
 def unsilence(options: argparse.Namespace) -> int:
     operation = f"end silence {options.silence}"
     reply = connect(options).ask(operation).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
-    return output.print_result(options, reply.silence, f"Ended the silence of {_matched(reply.silence)}.")
+    return output.print_result(options, reply.silence, f"Ended the silence of {_format_silence_scope(reply.silence)}.")
 
 
-def firing(cluster: Cluster, operation: str) -> list[Alert]:
+def firing_alerts(cluster: Cluster, operation: str) -> list[Alert]:
     reply = cluster.read(operation).ListAlerts(ListAlertsRequest())
     return [alert for alert in reply.alerts if alert.state == Alert.STATE_FIRING]
 
@@ -148,7 +148,7 @@ def _details(alert: Alert) -> str:
     return details_text(((label, escape_controls(text)) for label, text in rows if text), 10)
 
 
-def _matched(silence: Silence) -> str:
+def _format_silence_scope(silence: Silence) -> str:
     subject = silence.subject or (silence.app and f"app {silence.app}")
     if subject:
         return f"{silence.alert or 'all alerts'} of {in_tenant(subject, silence.meta.tenant)}"

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, counted, pages, wants_summary
+from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, format_counts, pages, wants_summary
 from cli.connection import Cluster, chosen_tenant, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
@@ -205,7 +205,7 @@ def print_tasks(
 
 def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> None:
     services = [list(service_tasks) for _, service_tasks in groupby(tasks, key=lambda task: _order(task)[:3])]
-    states = counted(map(format_state, tasks)) or "none"
+    states = format_counts(map(format_state, tasks)) or "none"
     print(f"{humanize.plural(len(tasks), 'task')} of {humanize.plural(len(services), 'service')}: {states}")
     rows = []
     for service_tasks in services:
@@ -215,7 +215,7 @@ def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> Non
             row = [
                 f"{first.app}/{first.service}",
                 str(len(service_tasks)),
-                counted(map(format_state, unready)),
+                format_counts(map(format_state, unready)),
                 first.status.message,
             ]
             rows.append([first.meta.tenant, *row] if tenants else row)
@@ -259,7 +259,7 @@ def format_state(task: objects_pb2.Task) -> str:
 
 
 def scale(options: argparse.Namespace) -> int:
-    wanted = [_wanted(text, number, options) for number, text in enumerate(options.counts)]
+    wanted = [_parse_scale_request(text, number, options) for number, text in enumerate(options.counts)]
     cluster = connect(options)
     scaled = []
     for request in wanted:
@@ -276,7 +276,7 @@ def scale(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _wanted(text: str, number: int, options: argparse.Namespace) -> control_pb2.ScaleServiceRequest:
+def _parse_scale_request(text: str, number: int, options: argparse.Namespace) -> control_pb2.ScaleServiceRequest:
     """Parses "web=3", or "web" with `--replicas 3`, into a request."""
     service, equals, count = text.rpartition("=")
     if not equals and options.replicas:

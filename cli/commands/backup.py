@@ -51,7 +51,7 @@ def create(options: argparse.Namespace) -> int:
                 (envelope or file).write(reply.data)
             if envelope is not None:
                 envelope.finish()
-        contents = _verified(operation, unfinished, request.sealing_key)
+        contents = _verify_backup(operation, unfinished, request.sealing_key)
         durable.replace(unfinished, path)
     except OSError as error:
         raise CommandFailed(operation, f"{error.strerror or error}") from error
@@ -75,7 +75,7 @@ def verify(options: argparse.Namespace) -> int:
     if key:
         try:
             passphrase.unsealed(contents.header.seal, key, contents.header.cluster_id)
-            with _opened(path, key) as file:
+            with _open_backup(path, key) as file:
                 backup_file.check_author(file, contents.header, key)
         except passphrase.WrongPassphrase as error:
             raise CommandFailed(operation, f"the file is whole, but {error}") from error
@@ -178,7 +178,7 @@ def _send(
 
 def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:
     yield first
-    with _opened(Path(path), first.sealing_key) as file:
+    with _open_backup(Path(path), first.sealing_key) as file:
         while data := file.read(CHUNK_BYTES):
             yield control_pb2.RestoreRequest(data=data)
 
@@ -188,10 +188,10 @@ def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_
 
 def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple[backup_file.BackupContents, bytes]:
     """Verifies a backup file and returns its contents and sealing key. The key is empty without a passphrase."""
-    with _reading(operation, path), path.open("rb") as file:
+    with _reporting_read_errors(operation, path), path.open("rb") as file:
         seal = backup_envelope.read_seal(file)
     if seal is None:
-        contents = _verified(operation, path, b"")
+        contents = _verify_backup(operation, path, b"")
         if not passphrase_file:
             return contents, b""
         header = contents.header
@@ -206,12 +206,12 @@ def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple
         raise CommandFailed(operation, "the backup is encrypted; add --passphrase-file", EXIT_USAGE)
 
     def read_start(key: bytes) -> bytes:
-        with _opened(path, key) as file:
+        with _open_backup(path, key) as file:
             return file.read(1)
 
-    with _reading(operation, path):
+    with _reporting_read_errors(operation, path):
         key = _fitting_key(operation, passphrase_file, seal, read_start)
-    return _verified(operation, path, key), key
+    return _verify_backup(operation, path, key), key
 
 
 def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
@@ -225,19 +225,19 @@ def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[
     return keys[0]
 
 
-def _verified(operation: str, path: Path, key: bytes) -> backup_file.BackupContents:
-    with _reading(operation, path), _opened(path, key) as file:
+def _verify_backup(operation: str, path: Path, key: bytes) -> backup_file.BackupContents:
+    with _reporting_read_errors(operation, path), _open_backup(path, key) as file:
         return backup_file.verify(file)
 
 
 @contextlib.contextmanager
-def _opened(path: Path, key: bytes) -> Iterator[BinaryIO]:
+def _open_backup(path: Path, key: bytes) -> Iterator[BinaryIO]:
     with path.open("rb") as file:
         yield file if backup_envelope.read_seal(file) is None else backup_envelope.decrypted(file, key)
 
 
 @contextlib.contextmanager
-def _reading(operation: str, path: Path) -> Iterator[None]:
+def _reporting_read_errors(operation: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -7,7 +7,7 @@ import os
 import sys
 
 from cli import contexts
-from cli.commands.alerts import firing, print_firing
+from cli.commands.alerts import firing_alerts, print_firing
 from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
@@ -247,7 +247,7 @@ def read_status(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[con
     operation = "show the status"
     reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     nodes = all_nodes(cluster, operation)
-    return reply, nodes, firing(cluster, operation) if reply.cluster.feature_level >= MONITORING_LEVEL else []
+    return reply, nodes, firing_alerts(cluster, operation) if reply.cluster.feature_level >= MONITORING_LEVEL else []
 
 
 def plain_status(

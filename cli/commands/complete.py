@@ -98,7 +98,7 @@ def _files(kind: objects_pb2.FileKind.ValueType) -> Callable[[Cluster], Iterable
     return names
 
 
-def _stored(row: Stored) -> Callable[[Cluster], Iterable[str]]:
+def _name_lister(row: Stored) -> Callable[[Cluster], Iterable[str]]:
     """Returns a function that lists one kind of object as NAME, or as APP/NAME for objects that belong to an app."""
 
     def names(cluster: Cluster) -> Iterable[str]:
@@ -109,7 +109,7 @@ def _stored(row: Stored) -> Callable[[Cluster], Iterable[str]]:
 
 
 _LISTS: Mapping[str, Callable[[Cluster], Iterable[str]]] = {
-    **{kind.noun.upper(): _stored(kind) for kind in STORED if kind.noun.upper() not in _OF_TASKS},
+    **{kind.noun.upper(): _name_lister(kind) for kind in STORED if kind.noun.upper() not in _OF_TASKS},
     "HOST": _nodes,
     "TENANT": _tenants,
     "IMAGE": _images,

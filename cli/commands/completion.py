@@ -174,14 +174,14 @@ def print_script(options: argparse.Namespace) -> int:
 
 
 def bash() -> str:
-    return f"{_shared()}{_BASH}".replace("@WORD@", WORD)
+    return f"{_shared_script()}{_BASH}".replace("@WORD@", WORD)
 
 
 def zsh() -> str:
-    return f"#compdef fairway\n{_shared()}{_ZSH}".replace("@WORD@", WORD)
+    return f"#compdef fairway\n{_shared_script()}{_ZSH}".replace("@WORD@", WORD)
 
 
-def _shared() -> str:
+def _shared_script() -> str:
     cases = "\n".join(f"    {shlex.quote(path)}) {_assignments(here)} ;;" for path, here in facts().items())
     nothing = 'fw_below="" fw_words="" fw_options="" fw_values="" fw_kinds="" fw_runs=""'
     return f"_fairway_facts() {{\n  {nothing}\n  case $1 in\n{cases}\n  esac\n}}\n{_LOOK}"

@@ -49,7 +49,7 @@ def config(options: argparse.Namespace) -> int:
     if wanted:
         text = "".join(f"{line}\n" for line in _LISTS[wanted](model))
     elif options.explain:
-        text = _explained(model, form)
+        text = _format_explanations(model, form)
     elif options.variables:
         text = _variables(model, form)
     elif options.hash:
@@ -134,11 +134,11 @@ def _variables(model: Model, form: str) -> str:
     return "\n".join(table(headings, rows)) + "\n"
 
 
-def _explained(model: Model, form: str) -> str:
-    from cli.compose.explaining import explained
+def _format_explanations(model: Model, form: str) -> str:
+    from cli.compose.explaining import explain_keys
     from cli.printing.output import table
 
-    found = explained(model)
+    found = explain_keys(model)
     if form == "json":
         lines = [
             {

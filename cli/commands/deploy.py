@@ -22,7 +22,7 @@ from cli.git import commit_of
 from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
 from cli.origin import origin_of
 from cli.outside_files import report_crossings
-from cli.ownership import confirm_take_over, from_elsewhere, removed
+from cli.ownership import confirm_take_over, from_elsewhere, removed_services
 from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
 from cli.progress.rollouts import FollowedRollout
@@ -78,7 +78,7 @@ def deploy(options: argparse.Namespace) -> int:
     if as_json:
         output.print_json(output.plain(reply))
     else:
-        lines = [*removed(reply.plan), *_release_lines(request.app, reply)]
+        lines = [*removed_services(reply.plan), *_release_lines(request.app, reply)]
         print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *lines]))
     warnings.show(reply.plan)
     if options.detach:

@@ -120,7 +120,7 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
         if everything or notes or finding.level != doctor_pb2.FINDING_LEVEL_INFO or _is_always_shown(finding)
     ]
     alike: Counter[tuple[int, str]] = Counter()
-    for finding, places in _grouped(shown):
+    for finding, places in _group_findings(shown):
         alike[finding.level, finding.check] += 1
         if alike[finding.level, finding.check] > ALIKE_MAX and not everything:
             continue
@@ -151,7 +151,7 @@ def _is_always_shown(finding: doctor_pb2.Finding) -> bool:
     return finding.always_shown or finding.check == SECURITY
 
 
-def _grouped(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:
+def _group_findings(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:
     """Merges identical findings, and returns each with the names of the first few places that reported it."""
     places: dict[tuple[int, str, str, str], list[str]] = {}
     first: dict[tuple[int, str, str, str], doctor_pb2.Finding] = {}

@@ -40,7 +40,7 @@ def load(options: argparse.Namespace) -> int:
     if options.from_containerd:
         return _load_from_containerd(options)
     warn_of_containerd_options(options)
-    with opened(options.file) as file:
+    with open_archive(options.file) as file:
         return _give(options, lambda: file_chunks(file), options.name, repeatable=file.seekable())
 
 
@@ -79,7 +79,7 @@ def _give(options: argparse.Namespace, archive: image_archives.Archive, name: st
 
 
 @contextlib.contextmanager
-def opened(path: str) -> Iterator[BinaryIO]:
+def open_archive(path: str) -> Iterator[BinaryIO]:
     if path == "-":
         if sys.stdin.isatty():
             raise CommandFailed("load the image", "pipe an archive into standard input", EXIT_USAGE)
@@ -168,7 +168,7 @@ def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iter
     yield "Index", image.index_digest
     yield "Platform", f"{image.operating_system}/{image.architecture}"
     yield "Size", humanize.size(image.size_bytes)
-    yield "Came", _came(image)
+    yield "Came", _format_origin(image)
     yield "Hosts", str(len(image.node_ids))
     if image.unused_since_unix_ms:
         yield "Unused", f"for {humanize.age(image.unused_since_unix_ms, time.time_ns() // 1_000_000)}"
@@ -185,7 +185,7 @@ def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iter
         yield "Label", f"{name}={value}"
 
 
-def _came(image: objects_pb2.Image) -> str:
+def _format_origin(image: objects_pb2.Image) -> str:
     now = time.time_ns() // 1_000_000
     if image.pulled_unix_ms:
         return f"pulled {humanize.age(image.pulled_unix_ms, now)} ago"

@@ -31,7 +31,7 @@ def inspect(options: argparse.Namespace) -> int:
         return print_found([fetch(cluster, kind, name) for name in names], options.output)
     if kind in KINDS:
         raise CommandFailed(f"inspect {kind}", f"name one; `{STORED_BY_NAME[kind].ls}` lists them", EXIT_USAGE)
-    return print_found([_whatever(cluster, name) for name in (kind, *names)], options.output)
+    return print_found([_inspect_any_kind(cluster, name) for name in (kind, *names)], options.output)
 
 
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
@@ -45,7 +45,7 @@ def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
     return cluster.read(operation).Inspect(control_pb2.InspectRequest(kind=kind, name=name))
 
 
-def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:
+def _inspect_any_kind(cluster: Cluster, name: str) -> control_pb2.InspectReply:
     """Tries each kind in turn and returns the first match for the name, as `docker inspect` does."""
     for kind in KINDS:
         try:

@@ -6,7 +6,7 @@ import argparse
 import time
 from collections.abc import Sequence
 
-from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
+from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, format_counts, pages, wants_summary
 from cli.commands.path_changes import confirm_path_change
 from cli.commands.ssh_context import forgetting_host
 from cli.connection import Cluster, connect
@@ -54,7 +54,7 @@ def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
 
 def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
     """Prints the number of hosts in each state, then a table of the voters and the hosts that need attention."""
-    states = counted(format_state(view.node).replace(", ", " and ") for view in nodes)
+    states = format_counts(format_state(view.node).replace(", ", " and ") for view in nodes)
     print(f"{humanize.plural(len(nodes), 'host')}: {states}\n")
     notable = [view for view in nodes if view.node.voter or format_state(view.node) != "ready" or _message(view.node)]
     notable.sort(key=lambda view: not view.node.voter)

@@ -45,7 +45,7 @@ def check_new_cluster(newcomers: Sequence[Newcomer], request: control_pb2.Initia
     first, *others = newcomers
     if not others and first.server.is_installed:
         return
-    address = first.address or _suggested(first.server.address)
+    address = first.address or _suggested_address(first.server.address)
     with contextlib.closing(Probes(len(newcomers))) as probes:
         _announce(newcomers if others else ())
         destinations = [address] if address else list(ANYWHERE.values())
@@ -54,7 +54,7 @@ def check_new_cluster(newcomers: Sequence[Newcomer], request: control_pb2.Initia
             return
         hosts += _start(probes, others, [hosts[0].address])
         overlay = port_plan.overlay_ports(request.network, [host.address for host in hosts], strict=request.strict)
-        closed = _closed(probes, newcomers, list(port_plan.paths(hosts, Contact(hosts[0]), overlay)))
+        closed = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, Contact(hosts[0]), overlay)))
         _judge(probes, closed, _OTHER_NETWORKS)
 
 
@@ -72,13 +72,13 @@ def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: contro
         hosts = _start(probes, newcomers, [address])
         addresses = [host.address for host in hosts]
         overlay = port_plan.overlay_ports(state.cluster.network, addresses, strict=state.cluster.strict)
-        closed = _closed(probes, newcomers, list(port_plan.paths(hosts, contact, overlay)))
+        closed = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, contact, overlay)))
         if any(path.need is Need.MEMBER for path in closed) and _may_have_firewall(cluster, state, leader):
             closed = [path for path in closed if path.need is not Need.MEMBER]
         _judge(probes, closed, OTHER_NETWORK)
 
 
-def _suggested(address: str) -> str:
+def _suggested_address(address: str) -> str:
     """Returns the server's address in the SSH connection if a new cluster would use it, or else ""."""
     return "" if ":" in address or is_loopback(address) or is_metadata(address) else address
 
@@ -115,7 +115,7 @@ def _warn_unchecked(name: str, problem: str) -> None:
     output.warn(f"the ports of {name} were not checked: {problem}")
 
 
-def _closed(probes: Probes, newcomers: Sequence[Newcomer], paths: Sequence[Path]) -> list[Path]:
+def _closed_paths(probes: Probes, newcomers: Sequence[Newcomer], paths: Sequence[Path]) -> list[Path]:
     """Returns the closed paths. Raises CommandFailed if another program has one of fairwayd's ports."""
     failures = []
     for server in (newcomer.server for newcomer in newcomers if not newcomer.server.is_installed):

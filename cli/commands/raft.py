@@ -65,14 +65,14 @@ def _row(member: control_pb2.RaftMemberView, zones: bool) -> list[str]:
         member.role,
         "yes" if member.voter else "no",
         str(member.term) if answered else "-",
-        _heard(member.last_heard_ms),
+        _format_last_heard(member.last_heard_ms),
         str(member.lag_entries) if member.lag_entries >= 0 else "-",
         str(member.applied_revision) if answered else "-",
         member.if_lost,
     ]
 
 
-def _heard(milliseconds: int) -> str:
+def _format_last_heard(milliseconds: int) -> str:
     if milliseconds < 0:
         return "-"
     return "now" if milliseconds < 1000 else f"{humanize.duration(milliseconds)} ago"

@@ -50,7 +50,7 @@ def join(options: argparse.Namespace) -> int:
     reply = cluster.ask(_JOIN).JoinRegion(request)
     _warn(reply.warnings)
     text = f"Paired {reply.own_name} with {reply.region.meta.name}, which is {_rights(request.terms)} here."
-    return output.print_result(options, _plain(reply.region), text)
+    return output.print_result(options, _to_json(reply.region), text)
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -60,7 +60,7 @@ def ls(options: argparse.Namespace) -> int:
         for name in region_names(reply):
             print(name)
     elif options.output == "json":
-        output.print_json([*own, *(_plain(region, reply) for region in reply.regions)])
+        output.print_json([*own, *(_to_json(region, reply) for region in reply.regions)])
     else:
         rows = [(reply.name, "local", "-", "-", "-", "")] * len(own) + [_row(region, reply) for region in reply.regions]
         output.print_table(("NAME", "STATE", "SINCE", "ROUND TRIP", "ACCESS HERE", "PROBLEM"), rows)
@@ -87,7 +87,7 @@ def show(options: argparse.Namespace) -> int:
         "Ingress": ", ".join(region.report.ingress_addresses),
     }
     text = details_text((row for row in facts.items() if row[1] not in ("", "-")), 13)
-    return output.print_result(options, _plain(region, reply), text)
+    return output.print_result(options, _to_json(region, reply), text)
 
 
 def update(options: argparse.Namespace) -> int:
@@ -96,7 +96,7 @@ def update(options: argparse.Namespace) -> int:
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
     region = _admin(options).ask(operation, repeatable=True).UpdateRegion(request).region
     places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
-    return output.print_result(options, _plain(region), f"Region {options.name} is tried at {places}.")
+    return output.print_result(options, _to_json(region), f"Region {options.name} is tried at {places}.")
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -105,7 +105,7 @@ def remove(options: argparse.Namespace) -> int:
     text = f"Removed region {options.name}."
     if reply.region.state != Region.STATE_REFUSING:
         text += f" Also run this there: fairway region rm {reply.own_name}"
-    return output.print_result(options, _plain(reply.region), text)
+    return output.print_result(options, _to_json(reply.region), text)
 
 
 def _admin(options: argparse.Namespace) -> Cluster:
@@ -159,7 +159,7 @@ def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, s
     )
 
 
-def _plain(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
+def _to_json(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
     name = region.meta.name
     grants = output.plain(listed.grants[name]) if listed is not None and name in listed.grants else {}
     state = humanize.enum(Region.State.DESCRIPTOR, region.state)

@@ -12,7 +12,7 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.ownership import removed
+from cli.ownership import removed_services
 from cli.printing import humanize, output
 from cli.printing.plain_text import escape_controls
 from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
@@ -89,7 +89,7 @@ def rollback(options: argparse.Namespace) -> int:
     request.newest_secrets = options.newest_secrets
     reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
     heading = f"Rolling back {app} to release {reply.back_to}, as release {reply.app.release}: {counts(reply.plan)}"
-    output.print_result(options, reply, "\n".join([heading, *removed(reply.plan), *rollback_notes(reply)]))
+    output.print_result(options, reply, "\n".join([heading, *removed_services(reply.plan), *rollback_notes(reply)]))
     for warning in reply.plan.warnings:
         output.warn(warning)
     if options.detach:

@@ -170,7 +170,7 @@ def down(options: argparse.Namespace) -> int:
             wait.until(lambda: not _deletes_volumes(cluster, spec.name))
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
-    if trash_id and (names := _trashed(cluster, spec.name, trash_id)):
+    if trash_id and (names := _trashed_volumes(cluster, spec.name, trash_id)):
         print_undo(trash_id, f"The data of {names_text(names, 'volumes')} are")
     return EXIT_OK
 
@@ -198,7 +198,7 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
     return names
 
 
-def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
+def _trashed_volumes(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     """Returns the volumes that a removal moved to the trash, after briefly waiting for hosts to drop unwritten ones."""
     with contextlib.suppress(WaitedTooLong):
         for listed in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):

@@ -37,7 +37,7 @@ def split(text: str) -> tuple[list[str], str]:
                 in_word = False  # "2>": the number is part of the operator
             return [*words, *(["".join(word)] if in_word else [])], text[index:]
         else:
-            quote = _after(quote, character, word, text)
+            quote = _open_quote_after(quote, character, word, text)
             word.append(character)
             in_word = True
     if quote or escaped:
@@ -45,7 +45,7 @@ def split(text: str) -> tuple[list[str], str]:
     return [*words, *(["".join(word)] if in_word else [])], ""
 
 
-def _after(quote: str, character: str, word: list[str], text: str) -> str:
+def _open_quote_after(quote: str, character: str, word: list[str], text: str) -> str:
     """Returns the quote that is open after `character`. Backticks and $(...) group their content like quotes."""
     if character == "`" and quote in ("", "`"):
         return "" if quote else "`"

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cli.compose.expansion import Size
-from cli.compose.variables import VariableError, replaced
+from cli.compose.variables import VariableError, interpolate
 from spec import encodings
 
 FILE_BYTES_MAX = 1 << 20
@@ -138,13 +138,13 @@ class _Parser:
         while position < len(text) and text[position] in _SPACES:
             position += 1
         if text[position : position + 1] in ("'", '"'):
-            return self._quoted(name, position, line)
+            return self._read_quoted(name, position, line)
         end = self._line_end(position)
         value = text[position:end].split(" #", 1)[0].rstrip()
-        self._add(name, self._replaced(value, line), line)
+        self._add(name, self._interpolate(value, line), line)
         return end
 
-    def _quoted(self, name: str, position: int, line: int) -> int:
+    def _read_quoted(self, name: str, position: int, line: int) -> int:
         text = self._written
         quote = self._text[position]
         parts = []
@@ -160,7 +160,7 @@ class _Parser:
             raise EnvFileError(line, f"the quote that begins {name}={shown} is never closed")
         value = "".join(parts)
         if quote == '"':
-            value = self._replaced(_ESCAPE.sub(_unescaped, value), line)
+            value = self._interpolate(_ESCAPE.sub(_unescaped, value), line)
         self._add(name, value, line)
         return position
 
@@ -172,9 +172,9 @@ class _Parser:
         if name not in self._above:
             self._known[name] = value
 
-    def _replaced(self, value: str, line: int) -> str:
+    def _interpolate(self, value: str, line: int) -> str:
         try:
-            return replaced(value, self._known, lambda name: self._unset(name, line))
+            return interpolate(value, self._known, lambda name: self._unset(name, line))
         except VariableError as error:
             raise EnvFileError(line, str(error)) from error
 

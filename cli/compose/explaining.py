@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cli.compose.model import Model
-from cli.compose.tree import Path, Place, spelled
+from cli.compose.tree import Path, Place, format_key_path
 from spec.app import NETWORK, VOLUME
 from spec.service import SERVICE
 from spec.table import Table
@@ -25,31 +25,31 @@ class KeyExplanation:
     meaning: str
 
 
-def explained(model: Model) -> list[KeyExplanation]:
+def explain_keys(model: Model) -> list[KeyExplanation]:
     """Explains every key written in the files, in line order."""
     found = []
     for kind, table in _TABLES.items():
-        known = _known(table)
+        known = _key_descriptions(table)
         for name, part in model.data.get(kind, {}).items():
             path = (kind, name)
             found += [
-                KeyExplanation(model.place(key_path), spelled(key_path), meaning)
+                KeyExplanation(model.place(key_path), format_key_path(key_path), meaning)
                 for key_path, meaning in _meanings(part, path, "", known, table)
                 if model.place(key_path) != model.place(path)  # an implied key has its parent's location
             ]
     return sorted(found, key=lambda entry: (entry.place.file, entry.place.line, entry.place.column))
 
 
-def _known(table: Table) -> dict[str, str]:
+def _key_descriptions(table: Table) -> dict[str, str]:
     """Returns the description of each key, taken from the first row that has one."""
     found: dict[str, str] = {}
     for key, field in table.rows():
         for name in (key, *field.also):
-            found[name] = found.get(name) or _plain(field.about)
+            found[name] = found.get(name) or _strip_markup(field.about)
     return found
 
 
-def _plain(text: str) -> str:
+def _strip_markup(text: str) -> str:
     return _LINK.sub(r"\1", text).replace("**", "")
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from cli.boundary import without_tokens
 from cli.compose.findings import Findings
 from cli.compose.loading import read_variables
-from cli.compose.paths import folder_of, joined, working_folder
+from cli.compose.paths import folder_of, join_path, working_folder
 from cli.compose.tree import Place
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -48,26 +48,26 @@ def find(
     def read(folder: str) -> None:
         """Adds the variables from the env files, without overriding those already set."""
         files = list(env_files)
-        default_file = joined(folder, ".env")
+        default_file = join_path(folder, ".env")
         if not files and environment.get("COMPOSE_DISABLE_ENV_FILE", "") not in _TRUE and Path(default_file).is_file():
             files = [default_file] if findings.may_read(default_file, Place(".env", 0), ()) else []
         from_files: dict[str, str] = {}
         for file in files:
-            path = joined(here, file)
+            path = join_path(here, file)
             from_files |= read_variables(findings, path, path.removeprefix(here + "/"), variables, from_files)
         for name, value in from_files.items():
             variables.setdefault(name, value)
 
-    folder = joined(here, project_directory) if project_directory else _folder_of(paths, here)
+    folder = join_path(here, project_directory) if project_directory else _folder_of(paths, here)
     findings.boundary.set_project(folder)
     read(folder)
     chosen = bool(paths or environment.get("COMPOSE_FILE"))  # by the user, not by the project's own files
     from_variable = not paths and bool(variables.get("COMPOSE_FILE"))
     if from_variable:
         separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
-        paths = [joined(here, file) for file in variables["COMPOSE_FILE"].split(separator) if file]
+        paths = [join_path(here, file) for file in variables["COMPOSE_FILE"].split(separator) if file]
     if not paths:
-        paths = _usual(folder, findings)
+        paths = _default_files(folder, findings)
     if not project_directory and (own := _folder_of(paths, here)) != folder:
         folder = own
         if chosen or not from_variable:
@@ -80,7 +80,7 @@ def find(
 
 def region_overrides(paths: Sequence[str], region: str, here: str, findings: Findings) -> list[str]:
     """Returns the NAME.REGION.yaml or .yml next to each NAME.yaml, in the order of `paths`."""
-    given = [joined(here, file) for file in paths if file != STANDARD_INPUT]
+    given = [join_path(here, file) for file in paths if file != STANDARD_INPUT]
     found: list[str] = []
     for path in map(Path, given if region else ()):
         endings = dict.fromkeys((path.suffix, ".yaml", ".yml"))
@@ -96,10 +96,10 @@ def region_overrides(paths: Sequence[str], region: str, here: str, findings: Fin
 
 def _folder_of(paths: Sequence[str], here: str) -> str:
     first = next((path for path in paths if path != STANDARD_INPUT), "")
-    return folder_of(joined(here, first)) if first else here
+    return folder_of(join_path(here, first)) if first else here
 
 
-def _usual(folder: str, findings: Findings) -> list[str]:
+def _default_files(folder: str, findings: Findings) -> list[str]:
     while True:
         names = [name for name in NAMES if Path(folder, name).is_file()]
         if names:
@@ -107,8 +107,8 @@ def _usual(folder: str, findings: Findings) -> list[str]:
             for candidates in (names, overrides):
                 if len(candidates) > 1:
                     message = f"is not read: {candidates[0]} is beside it"
-                    findings.warn(Place(joined(folder, candidates[1]), 0), (), message)
-            return [joined(folder, name) for name in (*names[:1], *overrides[:1])]
+                    findings.warn(Place(join_path(folder, candidates[1]), 0), (), message)
+            return [join_path(folder, name) for name in (*names[:1], *overrides[:1])]
         parent = folder_of(folder)
         if parent == folder:
             return []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.boundary import TOKEN_VARIABLES, Boundary, Forbidden
 from cli.compose.expansion import Size
 from cli.compose.problems import ComposeRefused, Problem, render
-from cli.compose.tree import Path, Place, spelled
+from cli.compose.tree import Path, Place, format_key_path
 
 
 class Findings:
@@ -54,7 +54,9 @@ class Findings:
 
     def key(self, place: Place, path: Path) -> str:
         """Formats a location and key path, such as "compose.yaml:7: services.web.env_file[0]"."""
-        return ": ".join(filter(None, [f"{place.file}:{place.line}" if place.line else place.file, spelled(path)]))
+        return ": ".join(
+            filter(None, [f"{place.file}:{place.line}" if place.line else place.file, format_key_path(path)])
+        )
 
     @property
     def problems(self) -> list[Problem]:
@@ -76,4 +78,4 @@ class Findings:
             raise ComposeRefused(self._file, self.problems)
 
     def _problem(self, place: Place, path: Path, message: str) -> Problem:
-        return Problem(place.line, spelled(path), message, "" if place.file == self._file else place.file)
+        return Problem(place.line, format_key_path(path), message, "" if place.file == self._file else place.file)

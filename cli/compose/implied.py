@@ -15,7 +15,7 @@ _CONTAINER = "container:"
 _NAMESPACES = ("network_mode", "ipc", "pid", "uts", "cgroup")
 
 
-def completed(root: Node, name: str) -> Node:
+def with_defaults(root: Node, name: str) -> Node:
     """Fills in the defaults of the project `name`, for the services of all profiles."""
     services = {key: _service(service) for key, service in root.entries("services").items()}
     networks = root.entries("networks")
@@ -29,7 +29,7 @@ def completed(root: Node, name: str) -> Node:
         found = found.with_entries({"networks": Node(networks, _place(root, "networks"))})
     for kind in ("networks", "volumes", "configs", "secrets"):
         if kind in found.value:
-            parts = {key: _named(part, key, name) for key, part in found.entries(kind).items()}
+            parts = {key: _with_default_name(part, key, name) for key, part in found.entries(kind).items()}
             found = found.with_entries({kind: Node(parts, found.value[kind].place)})
     return found
 
@@ -38,7 +38,7 @@ def _place(root: Node, key: str) -> Place:
     return root.value[key].place if key in root.value else root.place
 
 
-def _named(part: Node, key: str, project: str) -> Node:
+def _with_default_name(part: Node, key: str, project: str) -> Node:
     part = Node({}, part.place) if part.value is None else part
     if "name" in part.value:
         return part
@@ -66,7 +66,7 @@ def _service(service: Node) -> Node:
     secrets = service.get("secrets")
     if secrets is not None:
         defaults["secrets"] = Node([_secret(secret) for secret in secrets.value], secrets.place)
-    needed = _needed(service)
+    needed = _implied_dependencies(service)
     if needed:
         known = service.entries("depends_on")
         place = service.value["depends_on"].place if known else service.place
@@ -81,7 +81,7 @@ def _secret(secret: Node) -> Node:
     return secret.with_entries({"target": text_node(f"/run/secrets/{source.value}", source.place)})
 
 
-def _needed(service: Node) -> dict[str, Node]:
+def _implied_dependencies(service: Node) -> dict[str, Node]:
     """Returns the dependencies implied by `links`, `volumes_from` and shared namespaces."""
     found: dict[str, Node] = {}
 
@@ -102,7 +102,7 @@ def _needed(service: Node) -> dict[str, Node]:
     return found
 
 
-def resolved(service: Node, name: str, variables: Mapping[str, str], findings: Findings) -> Node:
+def resolve_environment(service: Node, name: str, variables: Mapping[str, str], findings: Findings) -> Node:
     """Merges a service's env and label files into `environment` and `labels`, and resolves its build arguments."""
     path: Path = ("services", name)
     found: dict[str, Node] = {}

@@ -31,7 +31,7 @@ from cli.compose.shapes import (
     node_of,
     whole_text,
 )
-from cli.compose.short_forms import under
+from cli.compose.short_forms import wrap_under_key
 from cli.compose.special_shapes import (
     CPU_TIME,
     PORT_NUMBERS,
@@ -67,7 +67,9 @@ def _one_of(*choices: str) -> Text:
 PAIRS = Pairs()
 ENVIRONMENT = Pairs(missing=None)
 _COMMAND = Command()
-_ULIMITS = NamedMapping(Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=under("single"), replaces=True))
+_ULIMITS = NamedMapping(
+    Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=wrap_under_key("single"), replaces=True)
+)
 _CONTEXT = FilePath(remote=is_elsewhere)
 _FILE = FilePath()
 _MODE = Converted(file_mode)
@@ -75,7 +77,7 @@ _MODE = Converted(file_mode)
 
 def _file_mounts(folder: str) -> Listed:
     keys = {"source": TEXT, "target": TEXT, "uid": TEXT, "gid": TEXT, "mode": _MODE}
-    return Listed(Record(keys, short=under("source"), replaces=True), same=file_target(folder))
+    return Listed(Record(keys, short=wrap_under_key("source"), replaces=True), same=file_target(folder))
 
 
 _HOOK = Record(
@@ -110,7 +112,7 @@ _BUILD = Record(
         "platforms": WORDS,
         "privileged": FLAG,
     },
-    short=under("context"),
+    short=wrap_under_key("context"),
 )
 
 _UPDATE = Record(
@@ -178,11 +180,11 @@ _WATCH = Record(
 )
 
 
-def _started(place: Place) -> Node:
+def _started_dependency(place: Place) -> Node:
     return node_of({"condition": "service_started", "required": True}, place)
 
 
-def _nothing(place: Place) -> Node:
+def _null_node(place: Place) -> Node:
     return Node(None, place)
 
 
@@ -225,7 +227,7 @@ SERVICE = Record(
         "credential_spec": Record({"config": TEXT, "file": TEXT, "registry": TEXT}),
         "depends_on": NamedMapping(
             Record({"condition": _CONDITIONS, "restart": FLAG, "required": FLAG_SET}, always={"required": True}),
-            listed=_started,
+            listed=_started_dependency,
         ),
         "deploy": _DEPLOY,
         "device_cgroup_rules": WORDS,
@@ -241,12 +243,12 @@ SERVICE = Record(
         "provider": Record({"type": TEXT, "options": ProviderOptions()}),
         "environment": ENVIRONMENT,
         "env_file": Listed(
-            Record({"path": _FILE, "required": FLAG_SET, "format": TEXT}, short=under("path"), replaces=True),
+            Record({"path": _FILE, "required": FLAG_SET, "format": TEXT}, short=wrap_under_key("path"), replaces=True),
             one=True,
             same=same_file,
         ),
         "expose": TEXTS,
-        "extends": Record({"service": TEXT, "file": _FILE}, short=under("service"), required=("service",)),
+        "extends": Record({"service": TEXT, "file": _FILE}, short=wrap_under_key("service"), required=("service",)),
         "external_links": TEXTS,
         "extra_hosts": ExtraHosts(),
         "group_add": TEXTS,
@@ -276,7 +278,7 @@ SERVICE = Record(
         "memswap_limit": SIZE,
         "mem_swappiness": SIZE,
         "mac_address": TEXT,
-        "models": NamedMapping(Record({"endpoint_var": TEXT, "model_var": TEXT}), listed=_nothing),
+        "models": NamedMapping(Record({"endpoint_var": TEXT, "model_var": TEXT}), listed=_null_node),
         "network_mode": TEXT,
         "networks": NamedMapping(
             Record(
@@ -292,7 +294,7 @@ SERVICE = Record(
                     "priority": WHOLE,
                 }
             ),
-            listed=_nothing,
+            listed=_null_node,
         ),
         "oom_kill_disable": FLAG,
         "oom_score_adj": WHOLE,
@@ -403,7 +405,9 @@ _CONFIG = SharedPart(
     }
 )
 _MODEL = Record({"name": TEXT, "model": TEXT, "context_size": WHOLE, "runtime_flags": WORDS})
-_INCLUDE = Record({"path": ONE_OR_MORE, "project_directory": TEXT, "env_file": ONE_OR_MORE}, short=under("path"))
+_INCLUDE = Record(
+    {"path": ONE_OR_MORE, "project_directory": TEXT, "env_file": ONE_OR_MORE}, short=wrap_under_key("path")
+)
 
 PROJECT = Record(
     {

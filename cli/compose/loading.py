@@ -15,7 +15,7 @@ from cli.compose.findings import Findings
 from cli.compose.keys import PROJECT, SERVICE
 from cli.compose.paths import absolute, folder_of
 from cli.compose.reading import Reading
-from cli.compose.tree import Node, Path, Place, plain, text_node
+from cli.compose.tree import Node, Path, Place, text_node, to_plain_values
 from spec import encodings
 
 FILE_BYTES_MAX = 4 << 20
@@ -100,17 +100,17 @@ class Loader:
         for file in files:
             inner = Level(level.folder, level.variables, (*level.trail, file.path))
             for document in file.documents:
-                root = self._read(document, self._reading(level), file)
+                root = self._read(document, self._make_reading(level), file)
                 if root is None:
                     continue
-                root = self._extended(root, file, level)
+                root = self._resolve_extends(root, file, level)
                 if merged is not None:
-                    merged = _without(merged, document.replaced)
+                    merged = _remove_paths(merged, document.replaced)
                 root = self._with_includes(root, inner)
                 merged = root if merged is None else PROJECT.merged(merged, root)
         return merged and self._with_surroundings(merged, level)
 
-    def _reading(self, level: Level) -> Reading:
+    def _make_reading(self, level: Level) -> Reading:
         return Reading(self.findings, level.folder, self.home, None if self.keeps_variables else level.variables)
 
     def _read(self, document: yaml_tree.Document, reading: Reading, file: File) -> Node | None:
@@ -159,7 +159,7 @@ class Loader:
 
     # extends
 
-    def _extended(self, root: Node, file: File, level: Level) -> Node:
+    def _resolve_extends(self, root: Node, file: File, level: Level) -> Node:
         """Returns `root` with each service merged over the service it extends."""
         services = root.entries("services")
         if not any(service.get("extends") for service in services.values()):
@@ -190,7 +190,7 @@ class Loader:
             self.findings.count(size_of(base), extends.place)
             for document in file.documents:
                 marks = [path[2:] for path in document.replaced if path[:2] == ("services", name)]
-                base = _without(base, [path for path in marks if path])
+                base = _remove_paths(base, [path for path in marks if path])
             own = SERVICE.merged(base, own)
         done[name] = own
         return own
@@ -215,7 +215,7 @@ class Loader:
             file = found
             done = {}
             level = Level(folder_of(file.path), level.variables, level.trail)
-            services = self._alone(file, level)
+            services = self._raw_services(file, level)
         if wanted not in services:
             self.findings.refuse(
                 extends.place, path, f"names the service {wanted!r}, which {file.name} does not define"
@@ -232,15 +232,15 @@ class Loader:
             return None
         return self._service(wanted, services, file, level, trail, done)
 
-    def _alone(self, file: File, level: Level) -> Mapping[str, Node]:
+    def _raw_services(self, file: File, level: Level) -> Mapping[str, Node]:
         """Returns a file's services without resolving `extends` or `include`."""
         key = (file.path, id(level.variables))
         if key not in self._bases:
             found: Node | None = None
             for document in file.documents:
-                root = self._read(document, self._reading(level), file)
+                root = self._read(document, self._make_reading(level), file)
                 if root is not None:
-                    found = root if found is None else PROJECT.merged(_without(found, document.replaced), root)
+                    found = root if found is None else PROJECT.merged(_remove_paths(found, document.replaced), root)
             self._bases[key] = found, level.variables
         known, _ = self._bases[key]
         return known.entries("services") if known is not None else {}
@@ -254,12 +254,12 @@ class Loader:
             return root
         root = root.without("include")
         for index, entry in enumerate(include.value):
-            imported = self._included(entry, ("include", index), level)
+            imported = self._load_include(entry, ("include", index), level)
             if imported is not None:
-                root = self._imported(root, imported)
+                root = self._merge_imported(root, imported)
         return root
 
-    def _included(self, entry: Node, path: Path, level: Level) -> Node | None:
+    def _load_include(self, entry: Node, path: Path, level: Level) -> Node | None:
         paths = entry.get("path")
         if paths is None or not paths.value:
             self.findings.refuse(entry.place, path, "has no path")
@@ -307,7 +307,7 @@ class Loader:
             found |= read_variables(self.findings, file, self.called(file), level.variables, found, (node, path))
         return {**found, **level.variables}
 
-    def _imported(self, root: Node, imported: Node) -> Node:
+    def _merge_imported(self, root: Node, imported: Node) -> Node:
         added: dict[str, Node] = {}
         for kind, part in imported.value.items():
             if kind not in _IMPORTED:
@@ -317,7 +317,7 @@ class Loader:
                 continue
             known = root.entries(kind)
             for name, node in part.value.items():
-                if name in known and plain(known[name]) != plain(node):
+                if name in known and to_plain_values(known[name]) != to_plain_values(node):
                     place = known[name].place
                     message = f"is defined in {node.place.file} too, which is included; change it in a second file"
                     self.findings.refuse(place, (kind, name), message)
@@ -367,7 +367,7 @@ def _reason(error: OSError) -> str:
     return "does not exist" if isinstance(error, FileNotFoundError) else f"cannot be read: {error.strerror}"
 
 
-def _without(root: Node, paths: Sequence[Path]) -> Node:
+def _remove_paths(root: Node, paths: Sequence[Path]) -> Node:
     """Returns `root` with the values at `paths` removed."""
     for path in paths:
         root = _cut(root, path)

@@ -12,7 +12,7 @@ from typing import Any
 
 from cli.compose.consistency import UNMOUNTED
 from cli.compose.model import Model
-from cli.compose.tree import spelled
+from cli.compose.tree import format_key_path
 from cli.shipping.mounts import Choice, LocalMount, unmounted_volumes
 from cli.shipping.names import volume_name
 from proto import control_pb2, objects_pb2
@@ -39,7 +39,7 @@ def collect(app: control_pb2.AppSpec, read: Model, findings: Diagnostics) -> Ite
             if written.startswith("/") and choice is None and not Path(mount.source).is_relative_to(read.folder):
                 continue  # a path on the task's host
             place = read.place(path)
-            key = f"{place.file}:{place.line}: {spelled(path)}"
+            key = f"{place.file}:{place.line}: {format_key_path(path)}"
             word = choice[0] if choice is not None else None
             source = Path(mount.source)
             yield LocalMount(name, index, source, written, mount.read_only, word, key)

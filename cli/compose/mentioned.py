@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from cli.compose.loading import File
 from cli.compose.tree import Node
-from cli.compose.variables import mentions
+from cli.compose.variables import variable_references
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ def variables(files: Iterable[File]) -> list[Variable]:
     for file in files:
         for document in file.documents:
             for text in _texts(document.root):
-                for name, operator, word in mentions(text):
+                for name, operator, word in variable_references(text):
                     known = found.get(name, Variable(name))
                     kind = operator[-1:]
                     found[name] = Variable(

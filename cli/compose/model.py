@@ -18,9 +18,9 @@ from cli.compose import consistency, finding, implied, yaml_tree
 from cli.compose.findings import Findings
 from cli.compose.keys import PROJECT
 from cli.compose.loading import FILE_BYTES_MAX, File, Level, Loader
-from cli.compose.paths import joined, working_folder
-from cli.compose.tree import Node, Path, Place, nearest, paths_written, plain
-from cli.compose.variables import VariableError, replaced
+from cli.compose.paths import join_path, working_folder
+from cli.compose.tree import Node, Path, Place, nearest, paths_written, to_plain_values
+from cli.compose.variables import VariableError, interpolate
 from cli.contexts import home_folder
 from spec import encodings
 
@@ -74,7 +74,7 @@ class Model:
 
         Unknown keys and x- keys are kept as written.
         """
-        found = plain(self.tree)
+        found = to_plain_values(self.tree)
         assert isinstance(found, dict)
         return found
 
@@ -129,7 +129,7 @@ def parse(
     loader = _loader(str(folder), variables, choices, findings)
     files = []
     try:
-        files.append(File(file, joined(str(folder), file), yaml_tree.documents(text, file)))
+        files.append(File(file, join_path(str(folder), file), yaml_tree.documents(text, file)))
     except yaml_tree.YamlRefused as error:
         findings.refuse(error.place, (), str(error))
     return _model(files, finding.FoundFiles([file], str(folder), variables), choices, loader)
@@ -153,7 +153,7 @@ def _model(files: Sequence[File], found: finding.FoundFiles, choices: Choices, l
     findings.raise_any()
     assert root is not None
     profiles = _profiles(choices, variables)
-    root = implied.completed(root, name)
+    root = implied.with_defaults(root, name)
     enabled = (service for key, service in root.entries("services").items() if key in choices.enabled)
     profiles = profiles.union(*(_names(service.get("profiles")) for service in enabled))
     hidden, tree = _tree(root, profiles, choices, variables, findings)
@@ -167,7 +167,7 @@ def _model(files: Sequence[File], found: finding.FoundFiles, choices: Choices, l
 
 def _file(path: str, found: finding.FoundFiles, loader: Loader) -> File | None:
     if path != finding.STANDARD_INPUT:
-        return loader.file(joined(loader.here, path), loader.called(path))
+        return loader.file(join_path(loader.here, path), loader.called(path))
     place = f"{found.folder}/{finding.STANDARD_INPUT}"
     try:
         text = encodings.decoded(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX)
@@ -208,7 +208,7 @@ def _name(files: Sequence[File], found: finding.FoundFiles, choices: Choices, fi
         name = (
             declared.text
             if choices.keeps_variables
-            else replaced(declared.text, found.variables, lambda variable: None)
+            else interpolate(declared.text, found.variables, lambda variable: None)
         )
     except VariableError as error:
         findings.refuse(declared.place, ("name",), str(error))
@@ -237,7 +237,7 @@ def _tree(
         else:
             services[key] = service
     if choices.services:
-        services = _selected(services, choices.services, root.place.file, findings)
+        services = _select_services(services, choices.services, root.place.file, findings)
     known = {profile for service in root.entries("services").values() for profile in _names(service.get("profiles"))}
     for profile in sorted(asked - known - {ALL_PROFILES}):
         findings.warn(Place(root.place.file, 0), (), f"no service has the profile {profile}")
@@ -248,7 +248,9 @@ def _tree(
         consistency.check(root, hidden, findings)
     root = consistency.used_parts(root)
     if not choices.keeps_variables:
-        services = {key: implied.resolved(service, key, variables, findings) for key, service in services.items()}
+        services = {
+            key: implied.resolve_environment(service, key, variables, findings) for key, service in services.items()
+        }
         root = root.with_entries({"services": Node(services, place)})
     shown = PROJECT.shown(root)
     assert shown is not None
@@ -257,7 +259,9 @@ def _tree(
     return hidden, shown
 
 
-def _selected(services: Mapping[str, Node], names: Sequence[str], file: str, findings: Findings) -> dict[str, Node]:
+def _select_services(
+    services: Mapping[str, Node], names: Sequence[str], file: str, findings: Findings
+) -> dict[str, Node]:
     """Returns the named services and all their dependencies."""
     found: dict[str, Node] = {}
     pending = [*names]

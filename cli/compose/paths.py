@@ -21,7 +21,7 @@ def working_folder(environment: Mapping[str, str]) -> str:
     return Path.cwd().as_posix()
 
 
-def joined(folder: str, path: str) -> str:
+def join_path(folder: str, path: str) -> str:
     """Returns `path` resolved against `folder` and normalised."""
     found = os.path.normpath(os.path.join(folder or "/", path))  # noqa: PTH118 - strings throughout
     return (found[1:] if found.startswith("//") else found).replace(os.sep, "/")
@@ -34,5 +34,5 @@ def folder_of(path: str) -> str:
 def absolute(text: str, folder: str, home: str) -> str:
     """Expands "~" and resolves a relative path against `folder`. Empty and absolute paths are unchanged."""
     if text.startswith("~"):
-        return joined(home, text[1:].lstrip("/" + os.sep))
-    return text if not text or text.startswith("/") else joined(folder, text)
+        return join_path(home, text[1:].lstrip("/" + os.sep))
+    return text if not text or text.startswith("/") else join_path(folder, text)

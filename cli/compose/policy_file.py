@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from cli.compose import findings, yaml_tree
-from cli.compose.tree import Place, nearest, plain
+from cli.compose.tree import Place, nearest, to_plain_values
 from proto import objects_pb2
 from spec import encodings
 from spec.kinds import elements, entries
@@ -31,7 +31,7 @@ def parse(data: bytes, file: str) -> list[objects_pb2.Policy]:
         errors.refuse(Place(file, 1), (), "the file is empty; it needs policies")
         errors.raise_any()
     diagnostics = Diagnostics()
-    policies = _policies(plain(root), KeyPath(diagnostics))
+    policies = _policies(to_plain_values(root), KeyPath(diagnostics))
     for problem in diagnostics.problems:
         errors.refuse(nearest(root, problem.path).place, problem.path, problem.message)
     errors.raise_any()

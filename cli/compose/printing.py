@@ -33,7 +33,7 @@ _SILENT = frozenset(
 
 def as_json(data: Mapping[str, Any], *, escape: bool) -> str:
     """Returns the project as JSON. `escape` doubles dollar signs so that they are not read as variables."""
-    return json.dumps(_ordered(_escaped(data) if escape else data), indent=2, ensure_ascii=False) + "\n"
+    return json.dumps(_order_sections(_escaped(data) if escape else data), indent=2, ensure_ascii=False) + "\n"
 
 
 def as_yaml(data: Mapping[str, Any], *, escape: bool) -> str:
@@ -45,7 +45,7 @@ def as_yaml(data: Mapping[str, Any], *, escape: bool) -> str:
     yaml.indent(mapping=2, sequence=4, offset=2)
     yaml.width = 1 << 20
     stream = io.StringIO()
-    yaml.dump(_ordered(_loud(_escaped(data) if escape else data)), stream)
+    yaml.dump(_order_sections(_loud(_escaped(data) if escape else data)), stream)
     return stream.getvalue()
 
 
@@ -57,7 +57,7 @@ def _escaped(value: Any) -> Any:
     return value.replace("$", "$$") if isinstance(value, str) else value
 
 
-def _ordered(data: Mapping[str, Any]) -> dict[str, Any]:
+def _order_sections(data: Mapping[str, Any]) -> dict[str, Any]:
     """Puts the sections in the conventional order, and sorts their entries by name."""
     keys = sorted(data, key=lambda key: (_ORDER.index(key) if key in _ORDER else len(_ORDER), key))
     return {key: dict(sorted(data[key].items())) if key in _NAMED else data[key] for key in keys}

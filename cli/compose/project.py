@@ -15,7 +15,7 @@ from cli.compose.local_mounts import collect, settle_schedules
 from cli.compose.model import Choices, Model
 from cli.compose.problems import ComposeRefused
 from cli.compose.routes.importing import with_routes
-from cli.compose.tree import all_nodes, nearest, spelled
+from cli.compose.tree import all_nodes, format_key_path, nearest
 from cli.shipping.mounts import LocalMount
 from proto import control_pb2
 from spec.app import check_app, read_app
@@ -100,13 +100,13 @@ def _project(read: Model, findings: Diagnostics | None = None) -> Project:
         findings.warnings += [
             warning for warning in map(findings.written, app_warnings) if warning not in findings.warnings
         ]
-        problems += [problem for problem in checked if not any(_within(problem.path, path) for path in known)]
+        problems += [problem for problem in checked if not any(_paths_overlap(problem.path, path) for path in known)]
     read.refuse((problem.path, problem.message) for problem in problems)
     warnings = [*read.warnings, *_warnings(read, findings.warnings)]
     return Project(app, warnings, mounts, read)
 
 
-def _within(one: tuple[str | int, ...], other: tuple[str | int, ...]) -> bool:
+def _paths_overlap(one: tuple[str | int, ...], other: tuple[str | int, ...]) -> bool:
     """Returns whether either path contains the other, so that an invalid value is not reported twice."""
     shorter = min(len(one), len(other))
     return one[:shorter] == other[:shorter]
@@ -133,5 +133,5 @@ def _warnings(read: Model, found: Iterable[Problem]) -> Iterator[str]:
         places.setdefault(problem.message, []).append(problem.path)
     for message, (first, *others) in places.items():
         more = f" and {len(others) - PLACES_SHOWN} more" if len(others) > PLACES_SHOWN else ""
-        also = f" (also {', '.join(spelled(path) for path in others[:PLACES_SHOWN])}{more})" if others else ""
+        also = f" (also {', '.join(format_key_path(path) for path in others[:PLACES_SHOWN])}{more})" if others else ""
         yield read.findings.line(read.place(first), first, message + also)

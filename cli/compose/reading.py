@@ -9,7 +9,7 @@ from cli.compose.expansion import Size
 from cli.compose.findings import Findings
 from cli.compose.paths import absolute
 from cli.compose.tree import Node, Path
-from cli.compose.variables import VariableError, replaced
+from cli.compose.variables import VariableError, interpolate
 
 
 class Reading:
@@ -41,7 +41,7 @@ class Reading:
             return node
         place = node.place
         try:
-            text = replaced(node.value, self._variables, lambda name: self.findings.warn_of_unset(name, place))
+            text = interpolate(node.value, self._variables, lambda name: self.findings.warn_of_unset(name, place))
         except VariableError as error:
             self.refuse(node, path, str(error))
             return None

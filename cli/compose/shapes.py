@@ -137,7 +137,7 @@ def _flag(value: object) -> bool:
     return Flag().parse(str(value))
 
 
-def _whole(value: object) -> int:
+def _to_integer(value: object) -> int:
     if isinstance(value, float) and value.is_integer():
         return int(value)
     return value if type(value) is int else quantities.integer(str(value))
@@ -163,8 +163,8 @@ def _duration(value: object) -> str:
 # The _SET variants keep false and 0 in the output, because those differ from an unset value.
 FLAG = Converted(_flag, False)
 FLAG_SET = Converted(_flag)
-WHOLE = Converted(_whole, 0)
-WHOLE_SET = Converted(_whole)
+WHOLE = Converted(_to_integer, 0)
+WHOLE_SET = Converted(_to_integer)
 NUMBER = Converted(_number, 0)
 SIZE = Converted(_size, "0")
 DURATION = Converted(_duration, "0s")
@@ -343,7 +343,7 @@ class Record(Shape):
         if node.value is None:
             return None
         if not node.is_mapping:
-            return self._long(reading, node, path)
+            return self._read_long_form(reading, node, path)
         found: dict[str, Node] = {}
         for key, child in node.value.items():
             shape = self.keys.get(key, ANYTHING)
@@ -359,7 +359,7 @@ class Record(Shape):
                 return None
         return Node(found, node.place)
 
-    def _long(self, reading: Reading, node: Node, path: Path) -> Node | None:
+    def _read_long_form(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if self.short is None or node.is_list:
             reading.refuse(node, path, "must be a mapping")
             return None

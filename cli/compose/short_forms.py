@@ -132,7 +132,7 @@ def extra_host(text: str) -> tuple[str, str]:
     return name.strip(), address[1:-1] if address.startswith("[") and address.endswith("]") else address
 
 
-def under(key: str, **more: Any) -> Any:
+def wrap_under_key(key: str, **more: Any) -> Any:
     """Returns a function that expands a single value into a mapping with that value under `key`."""
 
     def long(reading: Reading, node: Node, path: Path) -> Node:

@@ -164,16 +164,16 @@ class ExtraHosts(Shape):
                 reading.refuse(entry, entry_path, str(error))
                 continue
             found.append(text_node(f"{name}={address_text}", entry.place))
-        return _once(found, node.place)
+        return _deduplicate(found, node.place)
 
     def merged(self, old: Node, new: Node) -> Node:
-        return _once([*old.value, *new.value], new.place)
+        return _deduplicate([*old.value, *new.value], new.place)
 
     def shown(self, node: Node) -> Node | None:
         return Node(sorted(node.value, key=whole_text), node.place) if node.value else None
 
 
-def _once(items: Sequence[Node], place: Place) -> Node:
+def _deduplicate(items: Sequence[Node], place: Place) -> Node:
     return Node(list({item.value: item for item in items}.values()), place)
 
 

@@ -77,13 +77,13 @@ def text_node(text: str, place: Place) -> Node:
     return Node(text, place, text)
 
 
-def plain(node: Node) -> Any:
+def to_plain_values(node: Node) -> Any:
     """Converts a tree to JSON-like values."""
     value = node.value
     if isinstance(value, dict):
-        return {key: plain(child) for key, child in value.items()}
+        return {key: to_plain_values(child) for key, child in value.items()}
     if isinstance(value, list):
-        return [plain(child) for child in value]
+        return [to_plain_values(child) for child in value]
     return value
 
 
@@ -118,7 +118,7 @@ def nearest(node: Node, path: Path) -> Node:
     return node
 
 
-def spelled(path: Path) -> str:
+def format_key_path(path: Path) -> str:
     """Formats a key path, such as "services.web.ports[0]"."""
     text = ""
     for step in path:

@@ -20,7 +20,7 @@ class VariableError(ValueError):
     """Reports why interpolation failed, and what to write instead."""
 
 
-def replaced(text: str, variables: Mapping[str, str], unset: Callable[[str], None], depth: int = 0) -> str:
+def interpolate(text: str, variables: Mapping[str, str], unset: Callable[[str], None], depth: int = 0) -> str:
     """Returns `text` with its variables interpolated.
 
     `unset` is called with each name that has neither a value nor a default. Raises VariableError.
@@ -38,13 +38,13 @@ def replaced(text: str, variables: Mapping[str, str], unset: Callable[[str], Non
         if match.group(1):
             parts.append("$")
         elif match.group(2):
-            parts.append(_plain(match.group(2), variables, unset))
+            parts.append(_lookup(match.group(2), variables, unset))
         else:
             if position > line_end:
                 line_end = text.find("\n", position)
                 line_end = len(text) if line_end < 0 else line_end
                 last_brace = text.rfind("}", position, line_end)
-            found, position = _braced(text, position, last_brace, variables, unset, depth)
+            found, position = _evaluate_braces(text, position, last_brace, variables, unset, depth)
             parts.append(found)
         length += len(parts[-1]) + len(parts[-2])
         if length > RESULT_CHARACTERS_MAX:
@@ -53,7 +53,7 @@ def replaced(text: str, variables: Mapping[str, str], unset: Callable[[str], Non
     return "".join(parts)
 
 
-def mentions(text: str) -> Iterator[tuple[str, str, str]]:
+def variable_references(text: str) -> Iterator[tuple[str, str, str]]:
     """Yields (name, operator, operand) for each variable, including nested ones: ("TAG", ":-", "latest")."""
     position = 0
     while match := _DOLLAR.search(text, position):
@@ -69,14 +69,14 @@ def mentions(text: str) -> Iterator[tuple[str, str, str]]:
         if operator is None or last_brace < 0:
             yield name.group(), "", ""
             continue
-        end = _closing(text, position, last_brace)
+        end = _closing_brace(text, position, last_brace)
         word = text[operator.end() : end]
         yield name.group(), operator.group(), word
-        yield from mentions(word)
+        yield from variable_references(word)
         position = end + 1
 
 
-def _plain(name: str, variables: Mapping[str, str], unset: Callable[[str], None]) -> str:
+def _lookup(name: str, variables: Mapping[str, str], unset: Callable[[str], None]) -> str:
     value = variables.get(name)
     if value is None:
         unset(name)
@@ -84,7 +84,7 @@ def _plain(name: str, variables: Mapping[str, str], unset: Callable[[str], None]
     return value
 
 
-def _braced(
+def _evaluate_braces(
     text: str, start: int, last_brace: int, variables: Mapping[str, str], unset: Callable[[str], None], depth: int
 ) -> tuple[str, int]:
     """Evaluates the expression at `start`, just after "${". Returns its value and the position after it."""
@@ -94,7 +94,7 @@ def _braced(
     name = name_match.group()
     position = name_match.end()
     if text[position : position + 1] == "}":
-        return _plain(name, variables, unset), position + 1
+        return _lookup(name, variables, unset), position + 1
     operator_match = _OPERATOR.match(text, position)
     if last_brace < position:
         raise VariableError(f"{_short(text)}: '${{' has no closing '}}' on its line")
@@ -102,22 +102,22 @@ def _braced(
         raise VariableError(f"{_short(text)}: after ${{{name} comes '}}' or one of :- - :? ? :+ +")
     operator = operator_match.group()
     position = operator_match.end()
-    end = _closing(text, start, last_brace)
+    end = _closing_brace(text, start, last_brace)
     word = text[position:end]
     value = variables.get(name)
     present = value is not None and (value != "" or not operator.startswith(":"))
     kind = operator[-1]
     if kind == "+":
-        return (replaced(word, variables, unset, depth + 1) if present else ""), end + 1
+        return (interpolate(word, variables, unset, depth + 1) if present else ""), end + 1
     if present:
         return value or "", end + 1
-    word = replaced(word, variables, unset, depth + 1)
+    word = interpolate(word, variables, unset, depth + 1)
     if kind == "?":
         raise VariableError(f"the variable {name} is required{': ' + word if word else ''}")
     return word, end + 1
 
 
-def _closing(text: str, start: int, last_brace: int) -> int:
+def _closing_brace(text: str, start: int, last_brace: int) -> int:
     """Returns the position of the brace that closes the one before `start`, or else of the line's last brace."""
     opened = 1
     position = start + 1

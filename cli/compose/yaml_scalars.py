@@ -42,7 +42,7 @@ def value_of(text: str) -> object:
     return _float(text) if _FLOAT.fullmatch(text) else text
 
 
-def tagged(tag: str, text: str) -> object:
+def parse_tagged(tag: str, text: str) -> object:
     """Returns the value of an explicitly tagged scalar. A custom tag gives a string. Raises ValueError."""
     kind = tag.removeprefix(_TAG)
     if kind == tag or kind in ("str", "timestamp"):

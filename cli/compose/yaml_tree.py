@@ -152,9 +152,9 @@ class _Builder:
         if tag in (RESET, OVERRIDE):
             tag = ""
         try:
-            text = encodings.whole(str(event.value))
+            text = encodings.join_surrogates(str(event.value))
             if tag and tag != "!":
-                value = yaml_scalars.tagged(tag, text)
+                value = yaml_scalars.parse_tagged(tag, text)
             else:
                 value = text if event.style is not None or tag else yaml_scalars.value_of(text)
         except ValueError as error:
@@ -211,7 +211,7 @@ class _Builder:
             raise YamlRefused(place, "a key must be plain text")
         self._count(Size(0, len(event.value)), place)
         try:
-            return encodings.whole(str(event.value))
+            return encodings.join_surrogates(str(event.value))
         except ValueError as error:
             raise YamlRefused(place, str(error)) from error
 

@@ -30,7 +30,7 @@ def remember_join_port(folder: Path, name: str, port: int) -> None:
             durable.write(folder / name / _JOIN_PORT, b"%d\n" % port)
 
 
-def renewed(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
+def renew_certificate(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
     """Renews the certificate over a connection that the old CA still allows. Returns `pem` unchanged on failure."""
     try:
         reply = control_stub(channel).RenewContext(
@@ -38,10 +38,10 @@ def renewed(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
         )
     except grpc.RpcError:
         return pem
-    return _adopted(folder, name, pem, reply.certificate_pem, reply.ca_pem)
+    return _adopt_certificate(folder, name, pem, reply.certificate_pem, reply.ca_pem)
 
 
-def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
+def exchange_certificate(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
     """Exchanges a certificate that these voters have rejected for a new one, at a join port.
 
     Returns `pem` unchanged if a CA rotation is not the cause. Raises CommandFailed if the cluster no longer accepts the
@@ -63,10 +63,10 @@ def traded(folder: Path, name: str, pem: Pem, hosts: Sequence[str]) -> Pem:
         raise CommandFailed(f"context {name}", f"{refused}; {expiry.WAY_BACK}", EXIT_FAILED) from None
     except (CommandFailed, ValueError):
         return pem
-    return _adopted(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)
+    return _adopt_certificate(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)
 
 
-def _adopted(folder: Path, name: str, pem: Pem, certificate_pem: bytes, ca_pem: bytes) -> Pem:
+def _adopt_certificate(folder: Path, name: str, pem: Pem, certificate_pem: bytes, ca_pem: bytes) -> Pem:
     new = {**pem, "certificate": certificate_pem, "ca": ca_pem}
     with contextlib.suppress(CommandFailed):  # a read-only context uses it for this command only
         contexts.renew_pem(folder, name, new, pem)

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError, Message
 from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest, Ticket, VoterAddress
 from proto.formats import keys, tickets
-from proto.formats.authorities import issuer_among, verified
+from proto.formats.authorities import issuer_among, verified_cas
 from proto.host_pb2 import JoinGreeting, JoinReply, JoinRequest
 from proto.rules.addresses import API_NAME, host_port_text
 
@@ -91,7 +91,7 @@ def exchange(operation: str, ticket: Ticket, request: ExchangeRequest, *, patien
             if place in failures and not failures[place].transient:
                 continue
             try:
-                reply = _ask(address, ticket.ca_sha256, request)
+                reply = _send_request(address, ticket.ca_sha256, request)
             except _Unusable as failure:
                 failures[place] = failure
                 continue
@@ -141,7 +141,7 @@ def api_place(address: VoterAddress) -> str:
     return host_port_text(address.host, address.api_port)
 
 
-def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> ExchangeReply:
+def _send_request(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> ExchangeReply:
     try:
         plain = _dial(address.host, address.join_port)
     except (OSError, UnicodeError) as error:
@@ -154,7 +154,7 @@ def _ask(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> E
     try:
         with closing(plain):
             plain.settimeout(GREETING_SECONDS_MAX)
-            with closing(_secured(context, plain)) as secure:
+            with closing(_wrap_tls(context, plain)) as secure:
                 _verify(_receive(secure, JoinGreeting), secure.getpeercert(binary_form=True) or b"", ca_sha256)
                 secure.settimeout(REPLY_SECONDS_MAX)
                 data = JoinRequest(exchange=request).SerializeToString()
@@ -177,12 +177,12 @@ def _dial(host: str, port: int) -> socket.socket:
     return socket.create_connection((host, port), timeout=CONNECT_SECONDS_MAX)
 
 
-def _secured(context: ssl.SSLContext, plain: socket.socket) -> ssl.SSLSocket:
+def _wrap_tls(context: ssl.SSLContext, plain: socket.socket) -> ssl.SSLSocket:
     return context.wrap_socket(plain)
 
 
 def _verify(greeting: JoinGreeting, leaf_der: bytes, ca_sha256: bytes) -> None:
-    if not (cas := verified(greeting, [ca_sha256])):
+    if not (cas := verified_cas(greeting, [ca_sha256])):
         raise _Unusable("belongs to another cluster (its CA has another fingerprint)", exit_code=EXIT_FAILED)
     leaf = x509.load_der_x509_certificate(leaf_der)
     uris = []

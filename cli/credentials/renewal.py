@@ -40,7 +40,7 @@ def refresh(
             contexts.renew_pem(folder, name, {"ca": reply.ca_pem}, used)
         if reply.renewal_due:
             contexts.require_renewable(folder, name)  # before the cluster records a new key
-            contexts.renew_pem(folder, name, _renewed(name, control), used)
+            contexts.renew_pem(folder, name, _renew_credentials(name, control), used)
     except CommandFailed as failure:
         ends_unix_ms = reply.certificate_expires_unix_ms
         if reply.ca_pem:
@@ -49,7 +49,7 @@ def refresh(
             output.warn(f"context {name} expires on {expiry.date(ends_unix_ms)} and was not renewed: {failure}")
 
 
-def _renewed(name: str, control: ControlStub) -> dict[str, bytes]:
+def _renew_credentials(name: str, control: ControlStub) -> dict[str, bytes]:
     # Imported late: this is slow to load, and most commands do not need it.
     from proto.formats.keys import certificate_request_pem, new_private_key, private_key_pem
 

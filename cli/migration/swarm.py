@@ -86,14 +86,14 @@ class _Reading:
             for mount in (task.get("ContainerSpec") or {}).get("Mounts") or ():
                 if mount["Type"] == "volume" and mount.get("Source"):
                     self._volumes.used(mount["Source"], app, (mount.get("VolumeOptions") or {}).get("Labels"))
-            for network in self._attached(service["Spec"]):
+            for network in self._network_entries(service["Spec"]):
                 self._networks.used(network["Name"], app, network.get("Labels"))
 
     @staticmethod
     def _app_name(spec: Part) -> str:
         return name_of((spec.get("Labels") or {}).get(STACK) or spec["Name"])
 
-    def _attached(self, spec: Part) -> Iterator[Part]:
+    def _network_entries(self, spec: Part) -> Iterator[Part]:
         for target in spec["TaskTemplate"].get("Networks") or spec.get("Networks") or ():
             network = self._network_names.get(target["Target"])
             if network is not None and not network.get("Ingress"):
@@ -127,7 +127,7 @@ class _Reading:
         unknown(app, key, container, _CONTAINER_KEYS.split())
         check_templates(app, key, container)
         self._image(app, part["image"].partition("@")[0], service)
-        self._course(app, spec)
+        self._add_lifecycle_commands(app, spec)
 
     def _container(self, app: App, key: str, part: Part, container: Part) -> None:
         dns = container.get("DNSConfig") or {}
@@ -249,7 +249,7 @@ class _Reading:
                 file = name
             app.files[file] = text
             app.configs[name] = {"file": f"./{file}"}
-            part.setdefault("configs", []).append(_mounted(name, reference["File"], f"/{name}"))
+            part.setdefault("configs", []).append(_file_mount_entry(name, reference["File"], f"/{name}"))
             if (self._configs.get(reference["ConfigID"]) or {}).get("Templating"):
                 app.note(f"The config {name} is a Swarm template. Replace the placeholders with their values.")
         place, _ = self._place(service)
@@ -258,7 +258,7 @@ class _Reading:
             full_name = reference["SecretName"]
             app.secrets[name] = {"external": True} | ({"name": full_name} if name != full_name else {})
             target: Part = reference.get("File") or {"Name": name}
-            part.setdefault("secrets", []).append(_mounted(name, target, name))
+            part.setdefault("secrets", []).append(_file_mount_entry(name, target, name))
             path = posixpath.join("/run/secrets", target["Name"])
             find_container = (
                 f"docker ps -q -f label=com.docker.swarm.service.name={service['Spec']['Name']} | head -n 1"
@@ -270,7 +270,7 @@ class _Reading:
 
     def _attach(self, app: App, key: str, part: Part, spec: Part) -> None:
         attached: dict[str, Part] = {}
-        for network in self._attached(spec):
+        for network in self._network_entries(spec):
             if network["Name"] in ("host", "none"):
                 part["network_mode"] = network["Name"]
                 if network["Name"] == "host":
@@ -306,7 +306,7 @@ class _Reading:
             place = mounts.DataHost(self._swarm.info["Name"], True)
         app.prepare("Images that no registry has", f"{place.run(f'docker save {image}')} | fairway image load -")
 
-    def _course(self, app: App, spec: Part) -> None:
+    def _add_lifecycle_commands(self, app: App, spec: Part) -> None:
         """Adds the commands that stop, restart and remove the service."""
         name = spec["Name"]
         mode = spec["Mode"]
@@ -353,7 +353,7 @@ def _file_name(key: str, target: str) -> str:
     return last if "." in last else key
 
 
-def _mounted(key: str, file: Part, usual: str) -> str | Part:
+def _file_mount_entry(key: str, file: Part, usual: str) -> str | Part:
     """Returns a service's config or secret entry, in the short form if it has only default settings."""
     part: Part = {}
     put(

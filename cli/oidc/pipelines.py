@@ -58,13 +58,13 @@ def log_in(
 
 def _id_token(operation: str, link: Ticket, environment: Mapping[str, str], file: str) -> str:
     if not file and (given := environment.get("FAIRWAY_ID_TOKEN")):
-        return _checked(operation, given.encode(errors="replace"), "FAIRWAY_ID_TOKEN")
+        return _check_token(operation, given.encode(errors="replace"), "FAIRWAY_ID_TOKEN")
     if file := file or environment.get("FAIRWAY_ID_TOKEN_FILE", ""):
         try:
             if file == "-":
-                return _checked(operation, sys.stdin.buffer.read(TOKEN_BYTES_MAX + 1), "standard input")
+                return _check_token(operation, sys.stdin.buffer.read(TOKEN_BYTES_MAX + 1), "standard input")
             with Path(file).open("rb") as opened:
-                return _checked(operation, opened.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
+                return _check_token(operation, opened.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
         except OSError as error:  # omit the file name, in case the token was given in its place
             raise CommandFailed(operation, f"cannot read the ID token's file: {error.strerror}", EXIT_USAGE) from None
     if link.oidc.kind != OidcProvider.KIND_GITHUB:
@@ -74,10 +74,10 @@ def _id_token(operation: str, link: Ticket, environment: Mapping[str, str], file
     if not url or not bearer:
         problem = "GitHub offers this job no ID token; it needs `permissions: {id-token: write}`, which forks never get"
         raise CommandFailed(operation, problem, EXIT_USAGE)
-    return _checked(operation, _from_github(operation, url, bearer, link.oidc.audience), "GitHub's answer")
+    return _check_token(operation, _from_github(operation, url, bearer, link.oidc.audience), "GitHub's answer")
 
 
-def _checked(operation: str, content: bytes, source: str) -> str:
+def _check_token(operation: str, content: bytes, source: str) -> str:
     token = content.decode("utf-8-sig", errors="replace").strip()
     if len(content) > TOKEN_BYTES_MAX or token.count(".") != 2 or not token.isascii():
         raise CommandFailed(operation, f"{source} does not hold an ID token", EXIT_USAGE)

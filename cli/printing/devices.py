@@ -30,7 +30,7 @@ def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tupl
     listed = [
         (
             f"{device.kind}={device.name}",
-            _shared(device),
+            _format_sharing(device),
             ", ".join(f"{name}={value}" for name, value in sorted(device.properties.items())),
             ", ".join(dict.fromkeys(name for unit in device.units for name in holders.get(unit, ()))),
         )
@@ -44,7 +44,7 @@ def format_requested_devices(resources: objects_pb2.Resources) -> str:
     return ", ".join(format_device_request(request) for request in resources.devices)
 
 
-def _shared(device: objects_pb2.HostDevice) -> str:
+def _format_sharing(device: objects_pb2.HostDevice) -> str:
     if not device.shared:
         return "no"
     return f"by {device.tasks_max}" if device.tasks_max else "yes"

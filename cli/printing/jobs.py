@@ -58,7 +58,7 @@ def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
     return f"{schedule.cron} ({schedule.time_zone or 'UTC'}), {HELD_BACK if held else next_run}"
 
 
-def course(
+def run_progress(
     service: objects_pb2.Service, tasks: Sequence[objects_pb2.Task], number: int = 0
 ) -> tuple[str, str, tuple[str, ...]]:
     """Returns the state ("done", "going" or "failed"), summary and failure reasons of the run from `find_run`."""

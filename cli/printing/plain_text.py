@@ -18,10 +18,10 @@ _OWN_OR_ANY = re.compile(rf"(\x1b\[[0-9]{{1,2}}m|\x1b\[[0-9]+A\r\x1b\[J)|{_STEER
 
 def escape_controls(text: str) -> str:
     """Replaces each control character with a visible escape, such as "\\x1b"."""
-    return _ANY.sub(_written, text)
+    return _ANY.sub(_escape_match, text)
 
 
-def _written(match: re.Match[str]) -> str:
+def _escape_match(match: re.Match[str]) -> str:
     return match[0].encode("unicode_escape").decode()
 
 
@@ -32,7 +32,7 @@ class _EscapingStream:
         self._stream = stream
 
     def write(self, text: str) -> int:
-        self._stream.write(_OWN_OR_ANY.sub(lambda match: match[1] or _written(match), text))
+        self._stream.write(_OWN_OR_ANY.sub(lambda match: match[1] or _escape_match(match), text))
         return len(text)
 
     def __getattr__(self, name: str) -> Any:

@@ -17,7 +17,7 @@ class _LastReport:
     at_s: float
 
 
-def _waiting(line: Line) -> str:
+def _format_waiting(line: Line) -> str:
     return "; ".join([f"{line.name}: waiting, {line.text}", *line.reasons])
 
 
@@ -32,7 +32,9 @@ class ProgressLog:
     def unsaid(self) -> list[str]:
         """Returns the waits that have not been reported yet, for when the command gives up."""
         return [
-            _waiting(line) for line in self._last.lines if line.mark == "going" and line != self._said[line.name].line
+            _format_waiting(line)
+            for line in self._last.lines
+            if line.mark == "going" and line != self._said[line.name].line
         ]
 
     def of(self, progress: Progress, elapsed_s: float) -> list[str]:
@@ -52,7 +54,7 @@ class ProgressLog:
             elif reported.line is not None and reported.line.mark != "going":
                 reported = _LastReport(None, elapsed_s)
             elif elapsed_s - reported.at_s >= (UNCHANGED_WAIT_S if line == reported.line else LONG_WAIT_S):
-                messages.append(_waiting(line))
+                messages.append(_format_waiting(line))
                 reported = _LastReport(line, elapsed_s)
             self._said[line.name] = reported
         return messages

@@ -285,7 +285,7 @@ class FollowedRollout:
                 warn_of_causes(known.problems, {task.service_id})
         if line.mark == "failed":
             why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
-            message = f"{line.name}: {why}{_waiting(line, reply)}; see: fairway logs {app}/{line.name}"
+            message = f"{line.name}: {why}{_describe_dependants(line, reply)}; see: fairway logs {app}/{line.name}"
             failed = {entry.name for entry in progress.lines if entry.mark in _FAILING}
             return ServicesFailed(self.operation, message, failed)
         if line.mark == "back":
@@ -351,7 +351,7 @@ class _Failures:
             print("\n  ".join([f"{task.meta.name} wrote last:", *lines]), file=sys.stderr)
 
 
-def _waiting(failed: Line, reply: control_pb2.ListTasksReply) -> str:
+def _describe_dependants(failed: Line, reply: control_pb2.ListTasksReply) -> str:
     """Describes what happens to the services that depend on the failed one."""
     waiting = [
         service
@@ -393,12 +393,12 @@ def _last_lines(cluster: Cluster, task: objects_pb2.Task) -> list[str]:
     request = control_pb2.LogsRequest(target=task.meta.id, tail_lines=LINES_MAX)
     try:
         chunks = cluster.stream("read its log", lambda control: control.Logs(request, timeout=READ_SECONDS_MAX))
-        return [_shown(line) for chunk in chunks for line in chunk.lines if line.unix_ns]
+        return [_format_log_line(line) for chunk in chunks for line in chunk.lines if line.unix_ns]
     except CommandFailed:
         return []
 
 
-def _shown(line: host_pb2.LogLine) -> str:
+def _format_log_line(line: host_pb2.LogLine) -> str:
     """Returns a log line, truncated and with control characters escaped."""
     text = line.text[:LINE_BYTES_MAX].decode(errors="replace").expandtabs()
     return escape_controls(text.rstrip("\r"))

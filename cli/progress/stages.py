@@ -196,7 +196,7 @@ def _service_line(
 
 def job_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], number: int = 0) -> Line:
     """Returns the progress of a job's run `number`, or by default of the current generation's latest run."""
-    mark, text, reasons = job_lines.course(service, tasks, number)
+    mark, text, reasons = job_lines.run_progress(service, tasks, number)
     run = job_lines.find_run(service, number)
     if mark == "going" and run is not None:
         run_tasks = [

@@ -130,7 +130,7 @@ class _MountResolver:
         self._by_path: dict[Path, list[LocalMount]] = defaultdict(list)
         for mount in mounts:
             self._by_path[mount.path].append(mount)
-        self._there = {path: _look(path) for path in self._by_path}
+        self._there = {path: _path_state(path) for path in self._by_path}
         self._inner: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_inner`
         self._packed: dict[Path, PackedFiles] = {}
         self._without_file: dict[str, list[str]] = {}  # missing file -> services that mount it
@@ -178,7 +178,7 @@ class _MountResolver:
 
     def _holder(self, local: LocalMount, choices: Mapping[int, Choice]) -> LocalMount | None:
         """Returns the mount of a parent folder whose volume contains this path, if any."""
-        above = self._above(local) if local.choice is None else None
+        above = self._parent_mount(local) if local.choice is None else None
         own = self._name(local) in self._known or self._is_file(local)
         return above if above is not None and not own and choices[id(above)] is not Choice.SHIP else None
 
@@ -215,12 +215,12 @@ class _MountResolver:
             return Choice.DATA
         if state in (_PathState.MISSING, _PathState.EMPTY_FOLDER, _PathState.EMPTY_FILE):
             # A path that nobody writes to stays empty, and a volume would only pin tasks to its host.
-            return Choice.DATA if writable or seeded or self._above(mount) else Choice.SHIP
-        if state is _PathState.FOLDER and (writable or self._above(mount)):
+            return Choice.DATA if writable or seeded or self._parent_mount(mount) else Choice.SHIP
+        if state is _PathState.FOLDER and (writable or self._parent_mount(mount)):
             return Choice.SEED
         return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
 
-    def _above(self, mount: LocalMount) -> LocalMount | None:
+    def _parent_mount(self, mount: LocalMount) -> LocalMount | None:
         """Returns a writable mount of a parent folder, whose writes must be visible through this mount."""
         for path in mount.path.parents:
             for other in self._by_path.get(path, ()):
@@ -352,7 +352,7 @@ def _like_file(path: str) -> bool:
     return bool(Path(path).suffix) or path.endswith("file")
 
 
-def _look(path: Path) -> _PathState:
+def _path_state(path: Path) -> _PathState:
     try:
         info = path.stat()
     except OSError:

@@ -105,17 +105,17 @@ def pack(
     owners = own_users() if owners is None else owners
     if path.is_dir():
         found, left_out = _survey(path, shown)
-        return _packed(path, shown, found, "", owners, left_out, mount_points)
+        return _pack_entries(path, shown, found, "", owners, left_out, mount_points)
     info = path.stat()
     if not stat.S_ISREG(info.st_mode):
         raise CannotPack(f"{shown} is neither a file nor a folder")
     _check_size([PackEntry(b"", info)], shown)
-    return _packed(path, shown, [PackEntry(b"", info)], path.name, owners, [])
+    return _pack_entries(path, shown, [PackEntry(b"", info)], path.name, owners, [])
 
 
 def pack_file(path: Path) -> PackedFiles:
     """Packs a file that is not for a mount, so the caller limits its size. Raises as `pack` does."""
-    return _packed(path, str(path), [PackEntry(b"", path.stat())], path.name, own_users(), [])
+    return _pack_entries(path, str(path), [PackEntry(b"", path.stat())], path.name, own_users(), [])
 
 
 def pack_empty_file(name: str) -> PackedFiles:
@@ -216,7 +216,7 @@ def _largest(parts: list[tuple[str, str]]) -> str:
     return f" (largest: {', '.join(f'{name} {size}' for name, size in parts)})" if parts else ""
 
 
-def _packed(
+def _pack_entries(
     root: Path,
     shown: str,
     found: list[PackEntry],

@@ -29,19 +29,19 @@ def is_denied(error: Any) -> bool:
 
 def refusal_code(error: Any) -> str:
     """Returns the code with which a daemon refused the call, or ""."""
-    return _trailing(error, REFUSAL_CODE)
+    return _trailing_metadata(error, REFUSAL_CODE)
 
 
 def refused_key(error: Any) -> Path:
     """Returns the path of the Compose key that a daemon refused, or () if it named none."""
     try:
-        path = json.loads(_trailing(error, REFUSED_KEY))
+        path = json.loads(_trailing_metadata(error, REFUSED_KEY))
     except ValueError:
         return ()
     return tuple(path) if isinstance(path, list) and all(isinstance(part, (str, int)) for part in path) else ()
 
 
-def _trailing(error: Any, name: str) -> str:
+def _trailing_metadata(error: Any, name: str) -> str:
     trailing = error.trailing_metadata() if hasattr(error, "trailing_metadata") else ()
     return next((str(value) for key, value in trailing or () if key == name), "")
 

@@ -108,4 +108,4 @@ def stored_target(known: contexts.Contexts, name: str) -> Target:
 def _with_traded_certificate(target: Target) -> Target:
     assert target.folder is not None
     hosts = [host_port(address)[0] for address in target.addresses]
-    return replace(target, pem=ca_rotation.traded(target.folder, target.context, target.pem, hosts))
+    return replace(target, pem=ca_rotation.exchange_certificate(target.folder, target.context, target.pem, hosts))

@@ -57,7 +57,7 @@ def redacted(account: Account) -> Account:
     return shown
 
 
-def listed(store: Store) -> list[Account]:
+def list_accounts_redacted(store: Store) -> list[Account]:
     """Returns all accounts without their secrets. The first admin is listed even if it has no stored account."""
     accounts = [*store.table(Account)]
     if store.table(Account).unique("name", FIRST_OPERATOR) is None:

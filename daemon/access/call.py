@@ -131,15 +131,15 @@ class Call(VoterContext):
     async def dry_run(self, plan: Plan[R]) -> R:
         """Returns the value that `commit` would return, or raises its refusal, without committing."""
         await self.current_store()
-        return self._checked(plan, Draft(self.member.store, clock.unix_ms(), new_id))[1]
+        return self._run_checked_plan(plan, Draft(self.member.store, clock.unix_ms(), new_id))[1]
 
     def run_plan(self, plan: Plan[R], draft: Draft) -> tuple[TransactionBuilder, R]:
         """Runs a plan for the writer, with the rights that the caller has at this moment."""
-        builder, value = self._checked(plan, draft)
+        builder, value = self._run_checked_plan(plan, draft)
         set_actor(builder, draft.store, self.actor, self.caller.peer)
         return (builder if self.auditor is None else self.auditor.with_record(self, builder, draft.store)), value
 
-    def _checked(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:
+    def _run_checked_plan(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:
         access = self.access_now()
         value = plan(draft := Draft(planning_view(whole.store, access), whole.now_unix_ms, whole.new_id))
         builder = draft.builder()

@@ -30,7 +30,7 @@ from proto.rules.roles import Verb
 Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call, Any] | None]]
 
 
-def dispatched(
+def wrap_handlers(
     voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
 ) -> dict[str, Callable[..., Any]]:
     """Returns a wrapped handler for each method of Control, by Python name. Handlers get a `Call`, not the `Caller`."""

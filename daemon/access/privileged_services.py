@@ -178,7 +178,7 @@ def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -
     nodes = [
         node
         for node in store.table(objects.Node)
-        if constraints.misfit(needed, asker.tenant, node) is None
+        if constraints.unfit_reason(needed, asker.tenant, node) is None
         and not denied_on_node(node, required_access(spec.container), placed_as, permissions)
     ] or [objects.Node()]
     return [(ask, who) for ask, who in powers if any(denied_on_node(node, [ask], who, permissions) for node in nodes)]

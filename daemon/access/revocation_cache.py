@@ -12,7 +12,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from daemon.access.revocations import RETURNED_AT_ONCE_MAX, REVOCATIONS_MAX, is_of_operator
-from daemon.access.rights import revocation_id, revoked
+from daemon.access.rights import revocation_id, revoked_refusal
 from daemon.agent.session.leader_search import Leader
 from daemon.node.host.view import HostView
 from daemon.node.identity.certificates import PeerIdentity
@@ -41,7 +41,7 @@ class RevocationCache:
     def check(self, peer: PeerIdentity) -> None:
         """Raises Refused for a caller who was revoked."""
         if revocation := self._known.get(revocation_id(peer)):
-            raise revoked(revocation.meta.name)
+            raise revoked_refusal(revocation.meta.name)
 
     def view_changed(self) -> None:
         # Every complete state counts as a change of the item "cluster", also where it has no revocations.

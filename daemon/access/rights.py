@@ -78,7 +78,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
     if peer is None:
         return Rights("local/root")
     if revocation := store.get(Revocation, revocation_id(peer)):
-        raise revoked(revocation.meta.name)
+        raise revoked_refusal(revocation.meta.name)
     accounts = store.table(Account)
     if peer.kind is PeerKind.OPERATOR:
         account = accounts.unique("name", peer.name)
@@ -88,7 +88,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
         raise Refused("this credential belongs to no account of the cluster; ask an admin", Kind.DENIED, REVOKED)
     actor = actor_of(account)
     if account.revoked_unix_ms:
-        raise revoked(actor)
+        raise revoked_refusal(actor)
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
     if (behalf := _on_behalf(account, peer)) is not None:
@@ -152,7 +152,7 @@ def _common_domains(one: Grant, other: Grant) -> list[str]:
     ]
 
 
-def revoked(actor: str) -> Refused:
+def revoked_refusal(actor: str) -> Refused:
     return Refused(f"{actor} was revoked; ask an admin for new credentials", Kind.DENIED, REVOKED)
 
 

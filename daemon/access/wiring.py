@@ -7,7 +7,7 @@ from functools import partial
 
 from daemon.access.accounts import plan_prune
 from daemon.access.audit.calls import audited
-from daemon.access.audit.exchanges import recorded
+from daemon.access.audit.exchanges import with_audit
 from daemon.access.audit.retention.controller import RetentionController
 from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
@@ -72,7 +72,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
         leader_loops=lambda _: [Loop("old accounts", 600, prune)],
         control_handlers=[ControlAccounts()],
         interceptors=[enforcement.around],
-        exchanges={"account": recorded(AccountExchange(voter, memory), own.audit)},
+        exchanges={"account": with_audit(AccountExchange(voter, memory), own.audit)},
     )
 
 

@@ -26,7 +26,7 @@ from daemon.agent.log_cleanup import LogAgent
 from daemon.agent.network.agent import LEADER_WAIT_S_MAX, NetworkAgent
 from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
-from daemon.agent.tasks.container import ended
+from daemon.agent.tasks.container import exit_observation
 from daemon.agent.tasks.debug_containers import LABEL_DEBUG
 from daemon.agent.tasks.layers import LayerRemover
 from daemon.agent.tasks.plan import ENDED
@@ -364,7 +364,7 @@ class Agent:
         runner = TaskRunner(
             task,
             self._host,
-            self._reported,
+            self._on_task_report,
             self._now_unix_ms,
             self._withdraw_wait_ms_max,
             self._restarts,
@@ -397,7 +397,7 @@ class Agent:
             self._logs.changed()
             self._layers.changed()
 
-    def _reported(self, runner: TaskRunner) -> None:
+    def _on_task_report(self, runner: TaskRunner) -> None:
         if runner.status.state in ENDED and not runner.gone and runner.task.desired == objects.DESIRED_STATE_RUNNING:
             self._notes.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
@@ -442,7 +442,7 @@ class Agent:
             return
         try:
             with trio.move_on_after(EXIT_POLL_S_MAX):
-                runner.observe(ended(container_id, await self._runtime.wait(container_id)))
+                runner.observe(exit_observation(container_id, await self._runtime.wait(container_id)))
         except NotFound:
             runner.observe(None)
         except RuntimeFailure as error:

@@ -145,7 +145,7 @@ class Loops:
                     wait_s = await loop.work()
                 rests = loop.needed is not None and not loop.needed(self._store)
             except Exception as error:
-                self._failed(loop.name, error)
+                self._record_failure(loop.name, error)
                 await trio.sleep(backoff.next())
                 continue
             if self.failing.pop(loop.name, None) is not None:
@@ -181,15 +181,15 @@ class Loops:
                 if loop.needed(self._store):
                     return
 
-    def _failed(self, name: str, error: Exception) -> None:
-        message, expected = _described(error)
+    def _record_failure(self, name: str, error: Exception) -> None:
+        message, expected = _describe_error(error)
         before = self.failing.get(name)
         if before is None or before.error != message:
             logger.warning("%s: %s", name, message, exc_info=None if expected else error)
         self.failing[name] = Failure(before.since_unix_ms if before is not None else self._now_unix_ms(), message)
 
 
-def _described(error: Exception) -> tuple[str, bool]:
+def _describe_error(error: Exception) -> tuple[str, bool]:
     """Returns a message for the error, and whether it is expected in normal operation. The text of an unexpected
     error may hold secrets, so only its type and location are given."""
     first = innermost(error)

@@ -166,7 +166,7 @@ class Writer:
             while self._waiting and len(self._in_flight) < BATCH_CHANGES_MAX:
                 change = self._waiting[0]
                 change.before = chain[-1] if chain else None
-                transaction = self._planned(change)
+                transaction = self._plan_transaction(change)
                 if transaction is not None:
                     if chain:
                         size += transaction.ByteSize()
@@ -188,7 +188,7 @@ class Writer:
         if len(chain) > 1:
             self._propose_batch(chain)
 
-    def _planned(self, change: _Change[Any]) -> Transaction | None:
+    def _plan_transaction(self, change: _Change[Any]) -> Transaction | None:
         change.refusal = None
         try:
             actor = change.actor

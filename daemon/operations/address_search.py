@@ -111,14 +111,14 @@ class AddressSearch:
         address = (request.own.address, request.own.api_port)
         _check(address)
         if node_id != self._node_id and self._is_direct(node_id, address[0]):
-            self._found(node_id, address)
+            self._on_found(node_id, address)
             if not request.is_answer and len(self._owed) < ADDRESSES_MAX:
                 self._owed[node_id] = address
                 self._asked.set()
         voters = [voter for voter in self._voters() if self._is_direct(voter.node_id, voter.address)][:VOTERS_MAX]
         return AnnounceReply(voters=[ApiAddress(address=voter.address, api_port=voter.api_port) for voter in voters])
 
-    def _found(self, node_id: str, address: Address) -> None:
+    def _on_found(self, node_id: str, address: Address) -> None:
         if all(voter.node_id != node_id for voter in self._voters()):
             return  # a worker finds the voters, and not they it
         self._voter_found(Leader(node_id, *address))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from daemon.access.audit.exchanges import recorded
+from daemon.access.audit.exchanges import with_audit
 from daemon.monitoring.doctor.raft_status import ControlRaft
 from daemon.node.address_change import follow_own_address, notify_leader_moved
 from daemon.node.known_peers import has_voter_role, sync_raft_peers
@@ -82,7 +82,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
         )
 
 
-def joining(parts: Parts) -> Iterator[Feature]:
+def joining_features(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is None:
         return
 
@@ -157,7 +157,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
             leader_loops=lambda _: [driver.loop()],
             control_handlers=[ControlRotation(driver)],
             exchanges={
-                "old_certificate_pem": recorded(partial(trade_certificate, voter, parts.revocations), own.audit)
+                "old_certificate_pem": with_audit(partial(trade_certificate, voter, parts.revocations), own.audit)
             },
         )
 

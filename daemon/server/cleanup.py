@@ -46,7 +46,7 @@ async def shut_down(config: Config, machine: Machine) -> None:
         log.info("this host is not shutting down, so its tasks keep running")
         return
     with lock_instance(config.host.run_folder):
-        async with _connected(machine.runtime()) as runtime:
+        async with _running_runtime(machine.runtime()) as runtime:
             if runtime.healthy:
                 await _stop_tasks(config, runtime)
 
@@ -54,7 +54,7 @@ async def shut_down(config: Config, machine: Machine) -> None:
 async def clean(config: Config, machine: Machine) -> None:
     """Cleans up the host. Raises Refused while a daemon runs, RuntimeFailure, and NetworkError."""
     with lock_instance(config.host.run_folder):
-        async with _connected(machine.runtime()) as runtime:
+        async with _running_runtime(machine.runtime()) as runtime:
             if runtime.healthy:
                 await _stop_tasks(config, runtime)
                 await _delete_containers(runtime)
@@ -65,7 +65,7 @@ async def clean(config: Config, machine: Machine) -> None:
 
 
 @asynccontextmanager
-async def _connected(runtime: Runtime) -> AsyncIterator[Runtime]:
+async def _running_runtime(runtime: Runtime) -> AsyncIterator[Runtime]:
     """Runs the runtime. It is not `healthy` if containerd has not answered in time."""
     async with trio.open_nursery() as nursery:
         await nursery.start(runtime.run)

@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from daemon.access.dispatch import dispatched
+from daemon.access.dispatch import wrap_handlers
 from daemon.agent.volumes.disks import unmount_all
 from daemon.leader.context import VoterContext
 from daemon.leader.leadership import Leadership
@@ -140,7 +140,7 @@ class ClusterHost:
 
 def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
     handlers = methods_of(CONTROL, [handler for feature in features for handler in feature.control_handlers])
-    return dispatched(voter, handlers, [around for feature in features for around in feature.interceptors])
+    return wrap_handlers(voter, handlers, [around for feature in features for around in feature.interceptors])
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:

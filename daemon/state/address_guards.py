@@ -29,7 +29,7 @@ def limited_refusal(store: Store, tenant: str, url: str, address: str) -> str:
 
 def _unless_allowed(store: Store, asker: permissions.Requester, url: str, problem: str) -> str:
     ask = permissions.HostAccess(permissions.LOG_RECEIVER, origin_of(url))
-    if permissions.refused([ask], asker, "", None, permissions.permissions_of(store)):
+    if permissions.denied_access([ask], asker, "", None, permissions.permissions_of(store)):
         return f"{problem}; allow it with `fairway allow log-receiver {ask.value}`"
     return ""
 

@@ -46,7 +46,7 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
             targets = {volume.anonymous.target for volume in ending_with(draft, after) if not volume.anonymous.blank}
             yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
         elif before.generation != after.generation:
-            yield from (data_loss(name, target, message) for target, message in _unmounted(draft, before, after))
+            yield from (data_loss(name, target, message) for target, message in _unmounted_data(draft, before, after))
 
 
 def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
@@ -89,7 +89,7 @@ def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterato
     if before is not None:
         if after.renewed_generation == after.generation and of_service(draft, after):
             yield f"its anonymous volumes go to the trash; `fairway why {after.app}/{after.meta.name}` has the undo"
-        yield from (message for _, message in _unmounted(draft, before, after))
+        yield from (message for _, message in _unmounted_data(draft, before, after))
         yield from _hidden_files(draft, before, after)
 
 
@@ -129,7 +129,7 @@ def _hidden_parts(draft: Draft, service: Service) -> Iterator[str]:
             )
 
 
-def _unmounted(draft: Draft, before: Service, after: Service) -> Iterator[tuple[str, str]]:
+def _unmounted_data(draft: Draft, before: Service, after: Service) -> Iterator[tuple[str, str]]:
     """Yields the mount points whose data the service no longer has, each with a warning."""
     left: dict[str, list[Volume]] = {}
     for volume in of_service(draft, after):

@@ -40,15 +40,15 @@ from spec.volumes.trash import entry_id, in_trash
 
 def of_slot(draft: Draft, tenant: str, app: str, service: str, slot: int) -> list[Volume]:
     """Returns the slot's anonymous volumes, the oldest first."""
-    return _present(draft, (tenant, app, service, slot))
+    return _present_volumes(draft, (tenant, app, service, slot))
 
 
 def of_service(draft: Draft, service: Service) -> list[Volume]:
-    return _present(draft, (service.meta.tenant, service.app, service.meta.name))
+    return _present_volumes(draft, (service.meta.tenant, service.app, service.meta.name))
 
 
 def of_app(draft: Draft, tenant: str, app: str) -> list[Volume]:
-    return _present(draft, (tenant, app))
+    return _present_volumes(draft, (tenant, app))
 
 
 def holder_of(draft: Draft, volume: Volume) -> Task | None:
@@ -200,7 +200,7 @@ def name_if_free(draft: Draft, volume: Volume) -> None:
         volume.meta.name = key[2]
 
 
-def _present(draft: Draft, key: Hashable) -> list[Volume]:
+def _present_volumes(draft: Draft, key: Hashable) -> list[Volume]:
     latest = (draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owners, key))
     present = (volume for volume in latest if volume is not None and key in _owners(volume))
     return sorted(present, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from daemon.state.backup_histories import history_of, own_cluster
-from daemon.state.backup_retention import brief
+from daemon.state.backup_retention import snapshot_summary
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
@@ -23,7 +23,7 @@ from raft.cluster_level import feature_level_of
 from spec.volumes.storage import full_name
 
 
-def forgotten(subject: Subject, snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
+def forgotten_backups(subject: Subject, snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
     """Returns those of the subject's backups that are newer than the cluster remembers."""
     status = status_of(subject)
     known_unix_ms = max(status.stamp_unix_ms, status.adopted_unix_ms, subject.meta.created_unix_ms)
@@ -46,7 +46,7 @@ def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapsho
 
 
 def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
-    if not (found := forgotten(subject, snapshots)):
+    if not (found := forgotten_backups(subject, snapshots)):
         return
     status = status_of(draft.edit(subject))
     newest = max(found, key=lambda backup: (not backup.behind, backup.stamp_unix_ms))
@@ -56,7 +56,7 @@ def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequ
 
 
 def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> None:
-    status.ahead.CopyFrom(brief(snapshot))
+    status.ahead.CopyFrom(snapshot_summary(snapshot))
     status.ahead.target = target
     status.ahead.series = snapshot.series
 

@@ -30,7 +30,7 @@ _PERIODS: dict[str, Callable[[datetime], object]] = {
 }
 
 
-def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[str]:
+def retained_ids(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[str]:
     """Returns the ids that `keep` covers, by the rules of restic 0.17 and later: a rule that finds fewer periods
     than it asks for also keeps the oldest snapshot. `snapshots` are sorted oldest first."""
     zone = parse_zone(policy.time_zone)
@@ -47,17 +47,19 @@ def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[st
     return kept
 
 
-def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int) -> list[BackupSnapshot]:
+def expired_backups(
+    snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int
+) -> list[BackupSnapshot]:
     """Returns the backups to remove from one series, oldest first. A backup that is manual, shrunken or behind
     displaces no other, and the files of a stopped database displace none of its dumps."""
     if not policy.keep.ListFields():
         return []
     scheduled = [snapshot for snapshot in snapshots if not (snapshot.manual or snapshot.incomplete)]
-    kept = covered(scheduled, policy) | covered(
+    kept = retained_ids(scheduled, policy) | retained_ids(
         [backup for backup in scheduled if not (backup.shrunk or backup.behind)], policy
     )
     if scheduled and scheduled[-1].kind == STOPPED:
-        kept |= covered([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
+        kept |= retained_ids([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
     return [backup for backup in scheduled if backup.id not in kept and backup.unix_ms < now_unix_ms - RECENT_MS]
 
 
@@ -104,15 +106,15 @@ def _dump_bytes(snapshot: BackupSnapshot) -> int:
 
 def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: BackupPolicy | None) -> None:
     """Replaces `status.known`. If there are too many, drops first those that would expire next."""
-    known = [*map(brief, snapshots)]
+    known = [*map(snapshot_summary, snapshots)]
     if len(known) > KNOWN_MAX:
-        kept = covered([backup for backup in known if not backup.manual], policy or BackupPolicy())
+        kept = retained_ids([backup for backup in known if not backup.manual], policy or BackupPolicy())
         known.sort(key=lambda backup: (backup.shrunk, backup.manual or backup.id in kept, backup.unix_ms))
     del status.known[:]
     status.known.extend(sorted(known[-KNOWN_MAX:], key=lambda backup: backup.unix_ms))
 
 
-def brief(snapshot: BackupSnapshot) -> BackupSnapshot:
+def snapshot_summary(snapshot: BackupSnapshot) -> BackupSnapshot:
     kept = {name: getattr(snapshot, name) for name in ("unix_ms", "manual", "shrunk", "behind", "bytes", "files")}
     return BackupSnapshot(id=snapshot.id[:ID_CHARACTERS], **kept)
 

@@ -210,7 +210,7 @@ def _slots(
         node.network.ordinal
         for node in nodes.values()
         if (node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING)
-        and constraints.misfit(needed, service.meta.tenant, node) is None
+        and constraints.unfit_reason(needed, service.meta.tenant, node) is None
     }
     return missing.union(slots)
 

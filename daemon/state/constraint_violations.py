@@ -11,12 +11,14 @@ from daemon.state.tasks import alive, assigned
 from proto import objects_pb2 as objects
 
 
-def misfits(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> dict[str, str]:
+def reasons_to_move(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> dict[str, str]:
     """Returns, by task id, why each task should move. A task stays if no active host would fit it."""
-    return {task.meta.id: why for task, why in misplaced(tasks, nodes) if _fits_another(task, nodes)}
+    return {task.meta.id: why for task, why in misplaced_tasks(tasks, nodes) if _fits_another(task, nodes)}
 
 
-def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> Iterable[tuple[objects.Task, str]]:
+def misplaced_tasks(
+    tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]
+) -> Iterable[tuple[objects.Task, str]]:
     """Yields each task on a host where it may not be, with the reason. Skips global services, whose slot is removed
     at once, and jobs, which run to completion."""
     known: dict[tuple[str, ...], str | None] = {}
@@ -32,7 +34,7 @@ def misplaced(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) 
             continue
         key = (task.node_id, task.meta.tenant, task.zone, *spec_of(task).constraints)
         if key not in known:
-            known[key] = constraints.misfit(constraints.of_task(task), task.meta.tenant, node)
+            known[key] = constraints.unfit_reason(constraints.of_task(task), task.meta.tenant, node)
         if why := known[key]:
             yield task, f"{node.meta.name} {why}"
 
@@ -42,6 +44,6 @@ def _fits_another(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool
     return any(
         node.state == objects.NODE_STATE_READY
         and node.availability == objects.AVAILABILITY_ACTIVE
-        and constraints.misfit(needed, task.meta.tenant, node) is None
+        and constraints.unfit_reason(needed, task.meta.tenant, node) is None
         for node in nodes.values()
     )

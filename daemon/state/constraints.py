@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 from spec import constraints
 from spec.constraints import LABEL_PREFIX, Constraint, first_refusal, values_of
 
-__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "misfit", "of_task", "parse", "parse_all", "values_of"]
+__all__ = ["LABEL_PREFIX", "Constraint", "first_refusal", "of_task", "parse", "parse_all", "unfit_reason", "values_of"]
 
 
 def parse(text: str) -> Constraint:
@@ -34,6 +34,6 @@ def of_task(task: objects.Task) -> list[Constraint]:
     return [*zone, *parse_all(spec_of(task).constraints)]
 
 
-def misfit(needed: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
+def unfit_reason(needed: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
     """Returns why the host does not fit, by tenants' host pools or by `first_refusal`; None if it fits."""
     return f"is {why}" if (why := host_refusal(node, tenant)) else first_refusal(needed, node)

@@ -161,7 +161,7 @@ class _Change:
                 yield name, self._mounts(name, before.spec) if before is not None else self._removed_mounts(new), new
 
     def _lost_by(self, name: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
-        yield from self._replaced(name, old, new)
+        yield from self._replacement_losses(name, old, new)
         if (former := self._before.get(name) or self._renamed_from(self._specs[name])) is not None:
             yield from (data_loss(name, "", message) for message in self._fewer_tasks(former, self._specs[name]))
 
@@ -171,7 +171,7 @@ class _Change:
         mounts = (data for name, spec in self._specs.items() for data in self._mounts(name, spec).values())
         for volume in sorted({volume for data in mounts for volume in data.volumes}):
             app, _, name = volume.rpartition("/")
-            if found := unused_data.named(self._store, self._tenant, app, name):
+            if found := unused_data.matching_name(self._store, self._tenant, app, name):
                 places = unused_data.places_text(found)
                 advice = unused_data.adoption_advice(volume, found)
                 yield f"volume {volume} does not have the data that lie unused in {places}; {advice}"
@@ -190,7 +190,7 @@ class _Change:
     def _kept(self) -> set[tuple[object, ...]]:
         return {data.key for name, spec in self._specs.items() for data in self._mounts(name, spec).values()}
 
-    def _replaced(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
+    def _replacement_losses(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
         for target, before in sorted(old.items()):
             after = new.get(target, _NOTHING)
             if not before.filled or before.key == after.key:

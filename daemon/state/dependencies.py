@@ -118,7 +118,7 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
             continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
         is_left_out = _is_switched_off if dependency.condition == dependency.CONDITION_COMPLETED else _is_inactive
-        if (there and is_left_out(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
+        if (there and is_left_out(other, tasks)) or (_is_rollback(service) and _is_outdated(dependency, other, tasks)):
             continue
         if is_approved and _is_up(tasks):
             continue
@@ -160,7 +160,7 @@ def _is_rollback(service: objects.Service) -> bool:
     return bool(service.rollout.back_to) and service.rollout.generation == service.generation
 
 
-def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+def _is_outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     """Returns whether the condition was written for another kind of service: a server never completes, and what has
     completed never becomes healthy."""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:

@@ -27,7 +27,7 @@ class Domains:
         self._tenant = isolated_tenant(store, tenant)
         self._reserved = app_domains(self._tenant) if self._tenant is not None else {}
         self._foreign = [domain for other in other_isolated_tenants(store, tenant) for domain in other.domains]
-        services = _routed(store, tenant)
+        services = _routed_services(store, tenant)
         named = caller_view(store).table(objects.Service)
         self._own = _by_host(service for service in services if service.app == app)
         self._protected = _by_host(
@@ -100,7 +100,7 @@ def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
     for domain in reserved:
         if not any(is_within(domain, granted) for granted in tenant.domains):
             raise Refused(f"{domain} is not in a domain of tenant {tenant.meta.name}; add `--domain {domain}`")
-    for service in _routed(store, tenant.meta.name) if reserved else ():
+    for service in _routed_services(store, tenant.meta.name) if reserved else ():
         for host, _ in _routes(service):
             if (owner := _reserved_for(reserved, host)) not in ("", service.app):
                 raise Refused(f"{host} cannot be reserved for app {owner}: app {service.app} serves it", Kind.CONFLICT)
@@ -111,7 +111,7 @@ def _reserved_for(reserved: Mapping[str, str], host: str) -> str:
     return reserved.get(max((domain for domain in reserved if is_within(host, domain)), key=len, default=""), "")
 
 
-def _routed(store: Store, tenant: str) -> list[objects.Service]:
+def _routed_services(store: Store, tenant: str) -> list[objects.Service]:
     services = unfiltered(store).table(objects.Service)
     return [
         service

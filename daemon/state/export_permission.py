@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.state.permissions import EXPORT, HostAccess, Requester, permissions_of, refused
+from daemon.state.permissions import EXPORT, HostAccess, Requester, denied_access, permissions_of
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from raft.store import Store
@@ -14,7 +14,7 @@ def has_export(service: objects.Service) -> bool:
 
 
 def may_export(store: Store, asker: Requester) -> bool:
-    return not refused([HostAccess(EXPORT)], asker, "", None, permissions_of(store))
+    return not denied_access([HostAccess(EXPORT)], asker, "", None, permissions_of(store))
 
 
 def export_of(store: Store, service: objects.Service) -> ExportSpec | None:

@@ -13,7 +13,7 @@ from daemon.state.export_permission import has_export
 from daemon.state.tenants import isolated_tenants
 from net.firewall.policy import Policies
 from net.proxy.model import takes_streams
-from net.regions import Networks, admitted
+from net.regions import Networks, allowed_callers
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import RegionExport
 from proto.rules.regions import REPORT_BYTES_MAX
@@ -51,7 +51,7 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
     target = frontend_value(frontend)
     entry = RegionExport(tenant=target.tenant, app=target.app, service=target.service)
     for port in frontend.export.ports:
-        if callers := admitted(policies, networks, target, region, port):
+        if callers := allowed_callers(policies, networks, target, region, port):
             entry.ports.add(
                 number=port,
                 callers=[

@@ -45,7 +45,7 @@ def waits_for_holder(
         return mounts[mounting_task.meta.id].get(volume.meta.id, ())
 
     stopping = {
-        node_id: list(_stopping(draft, draft.store.table(objects.Task).by("node", node_id), task, nodes))
+        node_id: list(_stopping_tasks(draft, draft.store.table(objects.Task).by("node", node_id), task, nodes))
         for node_id in {volume.node_id for volume in volumes}
     }
     for volume in volumes:
@@ -57,7 +57,7 @@ def waits_for_holder(
     paths = data_mounts(spec_of(task))
     if paths:
         of_app = draft.store.table(objects.Task).by("app", (task.meta.tenant, task.app))
-        for other in _stopping(draft, of_app, task, nodes):
+        for other in _stopping_tasks(draft, of_app, task, nodes):
             common = [path for path in data_mounts(spec_of(other)) if any(_overlap(path, own) for own in paths)]
             if common:
                 return _message(other, nodes, f"both use {common[0]} of their host")
@@ -112,7 +112,7 @@ def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) ->
     return _message(before, nodes, f"it takes over {what}")
 
 
-def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
+def inherited_owner(draft: Draft, task: objects.Task, node_id: str) -> str:
     """Returns the id of the first owner of the anonymous volumes that `task` takes over on that host, or ""."""
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is None or before.node_id != node_id or not before.status.keeps_data or not gone(before):
@@ -131,7 +131,7 @@ def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
     return max(ran, key=age_key, default=None)
 
 
-def _stopping(
+def _stopping_tasks(
     draft: Draft, stored: Iterable[objects.Task], task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> Iterable[objects.Task]:
     """Yields the tasks that were told to stop and are not yet cleaned up, on hosts that are up."""

@@ -53,7 +53,7 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
                 (node, listener) for node, listener in found if listener.program != PROXY_PROGRAM
             ]  # routes.py decides
             if found and (port.mode != objects.PortSpec.MODE_HOST or len(found) == len(nodes)):
-                raise _refused(store, name, asked, found)
+                raise _port_refusal(store, name, asked, found)
 
 
 def listens(node: objects.Node, port: HostPort) -> bool:
@@ -73,7 +73,7 @@ def program_of(store: Store, node: objects.Node, listener: objects.HostListener)
     return listener.program or THE_KERNEL
 
 
-def _refused(
+def _port_refusal(
     store: Store, name: str, port: HostPort, found: list[tuple[objects.Node, objects.HostListener]]
 ) -> Refused:
     programs = sorted({program_of(store, node, listener) for node, listener in found})

@@ -19,7 +19,7 @@ CANCELLED = "an operator has cancelled it"
 
 def is_migration(store: Store, service: Service) -> bool:
     """Returns whether another service waits for this one to complete."""
-    return bool(store.table(Service).grouped(_awaited, (service.meta.tenant, service.app, service.meta.name)))
+    return bool(store.table(Service).grouped(_awaited_services, (service.meta.tenant, service.app, service.meta.name)))
 
 
 def runs_once(draft: Draft, service: Service) -> bool:
@@ -120,7 +120,7 @@ def _app_if_finite(service: Service) -> list[tuple[str, str]]:
     return [(service.meta.tenant, service.app)] if may_end or service.migration_generation else []
 
 
-def _awaited(service: Service) -> list[tuple[str, str, str]]:
+def _awaited_services(service: Service) -> list[tuple[str, str, str]]:
     names = (
         dependency.service
         for dependency in service.spec.depends_on

@@ -213,7 +213,7 @@ def confines(cluster: objects.Cluster) -> bool:
     )
 
 
-def refused(
+def denied_access(
     asked: Iterable[HostAccess],
     asker: Requester,
     node_id: str,
@@ -224,15 +224,15 @@ def refused(
     host has not reported that, and is left to check for itself whatever it could allow."""
     here = [permission for permission in permissions if applies(permission, asker, node_id)]
     own = own if asker.scope == ANY_SCOPE else objects.HostPermissions()
-    return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
+    return [ask for ask in asked if not _is_allowed(ask, own, here, asker.is_strict)]
 
 
 def denied_on_node(
     node: objects.Node, asked: Iterable[HostAccess], asker: Requester, permissions: Iterable[Permission]
 ) -> list[HostAccess]:
-    """Calls `refused` with the permissions that the host has reported."""
+    """Calls `denied_access` with the permissions that the host has reported."""
     own = node.description.permissions if node.description.HasField("permissions") else None
-    return refused(asked, asker, node.meta.id, own, permissions)
+    return denied_access(asked, asker, node.meta.id, own, permissions)
 
 
 def applies(permission: Permission, asker: Requester, node_id: str) -> bool:
@@ -256,7 +256,7 @@ def scope_on(
         return ANY_SCOPE
     asked = required_and_optional_access(spec_of(task).container)
     delegated = replace(Requester.of(task), scope=DELEGATED_SCOPE)
-    if (asked or tenant in strictness) and not refused(asked, delegated, node_id, None, permissions):
+    if (asked or tenant in strictness) and not denied_access(asked, delegated, node_id, None, permissions):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
 
@@ -272,7 +272,7 @@ def required_and_optional_access(spec: objects.ContainerSpec) -> tuple[HostAcces
     return (*required_access(spec), *sockets)
 
 
-def _allowed(ask: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
+def _is_allowed(ask: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
     same = [permission for permission in here if permission.kind == ask.kind]
     if ask.kind in LIMITED and not strict and not any(permission.limit for permission in same):
         return True

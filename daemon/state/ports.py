@@ -72,7 +72,7 @@ class PortLeases:
             for holder_id, other in held.get(wanted.port[:2], ()):
                 both_host = wanted.service_id and other.service_id
                 if not both_host and clash(wanted.port, other.port):
-                    raise self._taken(service, wanted.port, holder_id)
+                    raise self._port_taken_refusal(service, wanted.port, holder_id)
             before = table.unique("name", name)
             if before is None:
                 lease = self._leases.published_port(wanted, service.meta.id)
@@ -134,7 +134,7 @@ class PortLeases:
         retires_here = holder.transition.retiring and holder.app == self._services[0].app
         return holder.removing or retires_here or holder_id in leaving
 
-    def _taken(self, service: objects.Service, port: HostPort, holder_id: str) -> Refused:
+    def _port_taken_refusal(self, service: objects.Service, port: HostPort, holder_id: str) -> Refused:
         holder = caller_view(self._store).get(objects.Service, holder_id)
         name = f"service {holder.app}/{holder.meta.name}" if holder is not None else "another service"
         return Refused(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from daemon.node.errors import Kind, Refused, about
+from daemon.node.errors import Kind, Refused, with_key_path
 from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
 from daemon.state.route_ca import route_ca_problem
@@ -79,7 +79,7 @@ def has_routes(service: objects.Service) -> bool:
 
 
 def _uses_ingress_ports(service: objects.Service) -> bool:
-    return has_routes(service) or any(_publishing({"": service.spec}))
+    return has_routes(service) or any(_port_conflicts({"": service.spec}))
 
 
 def _page_services(store: Store) -> list[objects.Service]:
@@ -107,7 +107,7 @@ def check_page_route(store: Store, route: Route) -> None:
 def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> None:
     """Checks the routes in `specs`, the app's services by name as they will be. Raises Refused."""
     routes = any(spec.http.routes for spec in specs.values())
-    publishing = next(_publishing(specs), "")
+    publishing = next(_port_conflicts(specs), "")
     if not routes and not publishing:
         return
     everybody = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
@@ -123,20 +123,20 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     routed = [other for other in others if other.spec.http.routes]
     if publishing and routed:
         whose = next((f"app {service.app}" for service in routed if _is_named(store, service)), "another app")
-        name = next(name for name in sorted(specs) if any(_publishing({name: specs[name]})))
-        with about(("services", name, "ports")):
+        name = next(name for name in sorted(specs) if any(_port_conflicts({name: specs[name]})))
+        with with_key_path(("services", name, "ports")):
             raise Refused(
                 f"{publishing}, which the routes of {whose} need; give it a route instead (x-fairway.http)",
                 Kind.CONFLICT,
             )
     if not routes:
         return
-    with about(route_path(min(name for name in specs if specs[name].http.routes), 0)):
+    with with_key_path(route_path(min(name for name in specs if specs[name].http.routes), 0)):
         for taken in (
             message
             for other in others
             if other.spec.ports
-            for message in _publishing({_name(store, other): other.spec})
+            for message in _port_conflicts({_name(store, other): other.spec})
         ):
             raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
         if not any(service.spec.http.routes for service in everybody):
@@ -152,7 +152,7 @@ def _name(store: Store, service: objects.Service) -> str:
     return f"{service.app}/{service.meta.name}" if _is_named(store, service) else "(hidden)"
 
 
-def _publishing(specs: Specs) -> Iterator[str]:
+def _port_conflicts(specs: Specs) -> Iterator[str]:
     for name in sorted(specs):
         for port in specs[name].ports:
             if (port.protocol, port.published) in INGRESS_PORTS:
@@ -205,12 +205,12 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
     for service in sorted(specs):
         for index, route in enumerate(specs[service].http.routes):
             where, path = f"route {service}/{route_name(route, index)}", route_path(service, index)
-            with about((*path, "tls")):
+            with with_key_path((*path, "tls")):
                 _check_issuer(store, tenant, route, where)
             for number, host in enumerate(hosts_of(route)):
-                with about((*path, "hosts", number)):
+                with with_key_path((*path, "hosts", number)):
                     check_host(service, route, host, where)
-                with about((*path, "tls")):
+                with with_key_path((*path, "tls")):
                     if route.HasField("tls") and sources.get(host, tls_source(route)) != tls_source(route):
                         raise Refused(
                             f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT

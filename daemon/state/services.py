@@ -11,7 +11,7 @@ from copy import deepcopy
 
 from daemon.node.host.conditions import blocking_conditions
 from daemon.state import constraints
-from daemon.state.constraints import misfit
+from daemon.state.constraints import unfit_reason
 from daemon.state.task_spec import spec_of_any
 from daemon.state.tasks import alive, assigned, done_well, kept, wanted
 from proto import objects_pb2 as objects
@@ -70,7 +70,7 @@ def slots_of(
     return {
         node.network.ordinal
         for node in nodes.values()
-        if misfit(needed, service.meta.tenant, node) is None
+        if unfit_reason(needed, service.meta.tenant, node) is None
         and (node.meta.id in away or _may_have(node, node.network.ordinal in there))
     }
 
@@ -111,7 +111,7 @@ def slot_removal_reason(service: objects.Service, slot: int, nodes: Mapping[str,
     for node in nodes.values():
         if node.network.ordinal != slot:
             continue
-        why = misfit(constraints.parse_all(service.spec.constraints), service.meta.tenant, node)
+        why = unfit_reason(constraints.parse_all(service.spec.constraints), service.meta.tenant, node)
         if why is not None:
             return f"{node.meta.name} {why}"
         if node.availability == objects.AVAILABILITY_DRAINING:

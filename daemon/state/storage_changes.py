@@ -23,7 +23,7 @@ from spec.volumes.storage import (
     is_tracked,
     options_of,
     reservations,
-    settled,
+    with_explicit_file_system,
 )
 
 _REIMPORT_ADVICE = "export its data and import them into a new volume"
@@ -49,7 +49,7 @@ def _conversion_advice(draft: Draft, volume: Volume, asked: Storage, named: Volu
     """Returns advice for a change that needs the data to be copied. It says so if the conversion would be refused."""
     if not is_convertible(volume.storage) or not is_convertible(asked):
         return _REIMPORT_ADVICE
-    if obstacle := conversion_obstacle(draft, volume, settled(asked)):
+    if obstacle := conversion_obstacle(draft, volume, with_explicit_file_system(asked)):
         return f"it cannot be converted to that either: {obstacle}. Then deploy again"
     arguments = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
     return f"convert it with its data, and deploy again: {' '.join(arguments)}"
@@ -120,7 +120,7 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
     name = f"volume {volume.meta.name}"
     if not volume.node_id and not volume.copies:
         if asked.ByteSize():
-            draft.edit(volume).storage.CopyFrom(settled(asked))
+            draft.edit(volume).storage.CopyFrom(with_explicit_file_system(asked))
         else:
             draft.edit(volume).ClearField("storage")
         return []

@@ -81,12 +81,12 @@ class Strictness:
         self._store = store
 
     @cached_property
-    def _delegated(self) -> set[str]:
+    def _delegated_tenants(self) -> set[str]:
         """Returns the tenants in which limited callers may deploy. It reads every account, so it is computed lazily."""
         return {name for grants in grants_in(self._store) for name in deployed_to(grants)}
 
     def __contains__(self, tenant: str) -> bool:
-        return tenant in self.isolated or not self._delegated.isdisjoint(("", tenant))
+        return tenant in self.isolated or not self._delegated_tenants.isdisjoint(("", tenant))
 
 
 def host_refusal(node: objects.Node, tenant: str) -> str:

@@ -125,7 +125,7 @@ def is_refilling(volume: Volume) -> bool:
     return volume.HasField("refill")
 
 
-def edited(draft: Draft, entry: Entry) -> Entry | None:
+def editable_entry(draft: Draft, entry: Entry) -> Entry | None:
     """Returns the entry within the draft's own copy of its volume; None if the draft has ended it."""
     if draft.get(Volume, entry.volume.meta.id) is None:
         return None
@@ -134,7 +134,7 @@ def edited(draft: Draft, entry: Entry) -> Entry | None:
 
 def end_entry(draft: Draft, stored: Entry, why: Trashed.End.ValueType) -> None:
     """Has the entry's host delete it for good, unless it is being restored."""
-    if stored.is_going or is_being_read(draft.store, stored) or (entry := edited(draft, stored)) is None:
+    if stored.is_going or is_being_read(draft.store, stored) or (entry := editable_entry(draft, stored)) is None:
         return
     for part in entries_of(entry.volume) if entry.is_whole else [entry]:
         part.record.end = why

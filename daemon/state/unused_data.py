@@ -65,7 +65,7 @@ def by_volume(store: Store) -> dict[str, list[Found]]:
     return found
 
 
-def named(store: Store, tenant: str, app: str, name: str) -> list[Found]:
+def matching_name(store: Store, tenant: str, app: str, name: str) -> list[Found]:
     """Returns the unused data that match a volume's name. The volume need not exist yet."""
     volume = unfiltered(store).table(Volume).unique("name", (tenant, app, name))
     if volume is not None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import FrameType
 
 from daemon.node.host.own_build import dpkg_has_another_build, own_build
-from daemon.node.process.systemd import booted
+from daemon.node.process.systemd import booted_with_systemd
 from daemon.operations.upgrade import package, service
 from daemon.operations.upgrade.trial import ENDING_SIGNALS, RollbackFailed, print_line, switch
 from daemon.operations.upgrade.versions import NotUpgraded, Versions, version_of
@@ -88,7 +88,7 @@ def _running(arguments: argparse.Namespace) -> service.Process | None:
 
 
 def _uses_dpkg() -> bool:
-    return booted() and package.known_to_dpkg()
+    return booted_with_systemd() and package.known_to_dpkg()
 
 
 def _installed_from(source: Path, versions: Versions, running: service.Process | None) -> Path | None:

@@ -16,7 +16,7 @@ import urllib.request
 TIMEOUT_SECONDS = 3.0
 
 
-def ask(url: str) -> str:
+def fetch_text(url: str) -> str:
     """Returns the response's text. Raises OSError on failure."""
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "http":
@@ -33,7 +33,7 @@ def main() -> None:
     for url in sys.argv[1:]:
         began = time.monotonic()
         try:
-            text = ask(url)
+            text = fetch_text(url)
             ok = True
         except (OSError, ValueError) as error:
             text = str(error)

@@ -45,10 +45,12 @@ class ConnectionsSweep:
         try:
             with Netlink(NETLINK_NETFILTER) as netlink:
                 listed = netlink.dump(listing())
-                answerers = accountable(read_entries(listed), desired) if desired.local.partial else answering(listed)
+                answerers = (
+                    accountable(read_entries(listed), desired) if desired.local.partial else answering_addresses(listed)
+                )
         except KernelError:
             return []
-        orphans = nobodys(answerers, desired)
+        orphans = unowned_addresses(answerers, desired)
         certain = orphans & self._suspects
         self._suspects = orphans - certain
         if certain:
@@ -63,7 +65,7 @@ class ConnectionsSweep:
         return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(certain)]
 
 
-def answering(answers: Iterable[Reply]) -> set[str]:
+def answering_addresses(answers: Iterable[Reply]) -> set[str]:
     """Returns the addresses that answer the connections of a dump."""
     found = set()
     for answer in answers:
@@ -77,7 +79,7 @@ def answering(answers: Iterable[Reply]) -> set[str]:
 
 
 def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
-    """Works like `answering` for a host with a partial view, which knows only its own tasks and its backends."""
+    """Works like `answering_addresses` for a host with a partial view, which knows only its tasks and backends."""
     block = ipaddress.IPv4Network(desired.local.block)
 
     def is_local(address: str) -> bool:
@@ -88,7 +90,7 @@ def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
     return {address for address, translated in balanced if translated or is_local(address)}
 
 
-def nobodys(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:
+def unowned_addresses(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:
     """Returns the addresses that are in a host's block but belong to no task or host, in their IPv4 form."""
     known = {endpoint.address for endpoint in desired.endpoints}
     known.update(task.address for task in desired.tasks)

@@ -26,13 +26,13 @@ _PROTOCOL_OFFSET = -8  # in a key of these sets
 
 
 def forget_untranslated(desired: DesiredNetwork) -> list[str]:
-    """Deletes the connections that `strayed` matches, and returns error messages."""
+    """Deletes the connections that `missed_rules_predicate` matches, and returns error messages."""
     if connection_count()[0] > ENTRIES_MAX:
         return [f"more than {ENTRIES_MAX} connections: those that began without our rules end by themselves"]
-    return forget_where(strayed(desired), ipv6=bool(desired.config.ipv6_prefix))
+    return forget_where(missed_rules_predicate(desired), ipv6=bool(desired.config.ipv6_prefix))
 
 
-def strayed(desired: DesiredNetwork) -> Callable[[Entry], bool]:
+def missed_rules_predicate(desired: DesiredNetwork) -> Callable[[Entry], bool]:
     """Returns a predicate for connections that missed our rules.
 
     It matches untranslated connections to a VIP or published port, and outside connections to a task that lack the mark

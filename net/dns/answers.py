@@ -172,11 +172,11 @@ class Answers:
         if len(places) > 1:
             orders = min(len(places), ORDERS_MAX)
             first = self._random.sample(places, orders)
-            mixed = (self._mixed(place, places) for place in first)
+            mixed = (self._shuffle_rest(place, places) for place in first)
             return tuple(_addresses(query, resolution, order, bytes_max)[2:] for order in mixed)
         return (_addresses(query, resolution, places, bytes_max)[2:],)
 
-    def _mixed(self, first: Place, places: Sequence[Place]) -> list[Place]:
+    def _shuffle_rest(self, first: Place, places: Sequence[Place]) -> list[Place]:
         others = [place for place in places if place is not first]
         return [first, *self._random.sample(others, len(others))]
 

@@ -103,7 +103,7 @@ class Upstream:
         key = self._key(passed)
         now = self._clock()
         if (fresh := self._cache.fresh(key, now)) is not None:
-            return _ours(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
+            return _fallback_answer(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
         if (stale := self._cache.stale(key, now, without_asking=True)) is not None:
             return self._stale_answer(passed, stale)
         return self._failure(passed) if self._cache.has_failed(key, now) else None
@@ -133,7 +133,7 @@ class Upstream:
             self._waiting -= Counter([tenant])
         if question.response is None or not _is_useful(question.response):
             return self._failure(passed)
-        return _ours(passed, question.response) or responses.write_answer(passed.query, question.response)
+        return _fallback_answer(passed, question.response) or responses.write_answer(passed.query, question.response)
 
     def _begin(self, key: Key, asker: str) -> _Question | None:
         """Starts an upstream query. Returns None if a limit is reached or `run` is not running."""
@@ -218,14 +218,16 @@ class Upstream:
 
     def _stale_answer(self, passed: ForwardedQuery, response: Response) -> bytes:
         self._counters.dns_stale_count += 1
-        return _ours(passed, response) or responses.write_answer(passed.query, response, ttl_seconds=STALE_TTL_SECONDS)
+        return _fallback_answer(passed, response) or responses.write_answer(
+            passed.query, response, ttl_seconds=STALE_TTL_SECONDS
+        )
 
     def _failure(self, passed: ForwardedQuery) -> bytes:
         code = message.NAME_ERROR if passed.ours_if_unanswered else message.SERVER_FAILURE
         return message.write_response(passed.query, code, authoritative=passed.ours_if_unanswered)
 
 
-def _ours(passed: ForwardedQuery, response: Response) -> bytes:
+def _fallback_answer(passed: ForwardedQuery, response: Response) -> bytes:
     """Returns the cluster's fallback answer if the response is NXDOMAIN. Returns b"" if none applies."""
     return passed.if_missing if response.code == message.NAME_ERROR else b""
 

@@ -27,7 +27,7 @@ from net.dns import special_names
 from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
 from net.dns.model import DnsClient, Outcome, Place, Resolution
-from net.dns.regions import RegionNames, exported, full_name
+from net.dns.regions import RegionNames, exported_services, full_name
 from net.dns.visibility import is_called, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask
@@ -123,7 +123,7 @@ class NameIndex:
         service_id = (task.service_id if task else "") or (endpoint.service_id if endpoint else "")
         isolated = next((network.tenant for network in known if network.tenant in self._isolated), "")
         reach = self._reach.of(service_id)
-        named = (self._reached(server, networks) for server in task.dns_servers) if task else ()
+        named = (self._translate_server(server, networks) for server in task.dns_servers) if task else ()
         servers = tuple(server for server in named if self._may_forward(server, isolated, reach))
         links = task.links if task else ()
         frontend = self._index.frontends.get(service_id)
@@ -170,7 +170,7 @@ class NameIndex:
         tenant = self._tenant_of[service_id]
         return service_id in reach or isolated_tenant == (tenant if tenant in self._isolated else "")
 
-    def _reached(self, server: str, networks: Iterable[str]) -> str:
+    def _translate_server(self, server: str, networks: Iterable[str]) -> str:
         """Translates a name server's address to a task's address, if it is the fixed address of a service."""
         for network_id in networks:
             endpoints = self._index.endpoints_of(self._fixed.get((network_id, server), ""))
@@ -207,7 +207,7 @@ class NameIndex:
             return agreed
         if found is not None:
             return found
-        if (imported := self._imported(linked, asker, zone)) is not None:
+        if (imported := self._resolve_imported(linked, asker, zone)) is not None:
             found, asked = imported
             if asked or own or linked != relative:
                 return found
@@ -265,24 +265,24 @@ class NameIndex:
             return found
         if (places := self._as_in_docker(name, asker)) is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
-        if last == self._regions.own and (here := self._exported(name.rpartition(".")[0], asker, zone)):
+        if last == self._regions.own and (here := self._resolve_exported(name.rpartition(".")[0], asker, zone)):
             return Resolution(Outcome.FOUND, tuple(here[0]), zone=zone)
         if not head and self._something_below(name, asker):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP is below it, or SERVICE.APP.TENANT
         return None
 
-    def _exported(self, name: str, asker: DnsClient, zone: str) -> list[list[Place]]:
+    def _resolve_exported(self, name: str, asker: DnsClient, zone: str) -> list[list[Place]]:
         """Resolves an exported SERVICE.APP[.TENANT] in this region, avoiding VIPs that may fail over to another."""
         service, _, app = name.partition(".")
         if asker.networks is None and not zone:  # or an app could answer hosts for a public name
             return []
-        found = exported(self._visible(app, service, asker), service)
+        found = exported_services(self._visible(app, service, asker), service)
         return [
             (self._ready if frontend.export and frontend.export.failover else self._of_service)(frontend, asker)
             for frontend in found
         ]
 
-    def _imported(self, name: str, asker: DnsClient, zone: str) -> tuple[Resolution, bool] | None:
+    def _resolve_imported(self, name: str, asker: DnsClient, zone: str) -> tuple[Resolution, bool] | None:
         """Resolves a service of another region. Also returns whether the client's own policy names it."""
         source = self._index.frontends.get(asker.service_id)
         found = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None

@@ -42,6 +42,6 @@ def full_name(imported: Import) -> str:
     return f"{imported.service}.{imported.app}.{imported.tenant}.{imported.region}"
 
 
-def exported(services: Iterable[Frontend], name: str) -> Iterator[Frontend]:
+def exported_services(services: Iterable[Frontend], name: str) -> Iterator[Frontend]:
     """Returns the exported services with this name, ignoring aliases."""
     return (service for service in services if service.export is not None and service.service.lower() == name)

@@ -86,7 +86,7 @@ class _Connection:
                 if not part:
                     return  # forwarded queries are still answered
                 received += part
-                while (data := _taken(received)) is not None:
+                while (data := _pop_message(received)) is not None:
                     count += 1
                     if count % _QUERIES_PER_PAUSE == 0:
                         await trio.sleep(WINDOW_SECONDS)
@@ -122,7 +122,7 @@ class _Connection:
             await self._stream.send_all(struct.pack(">H", len(answer)) + answer)
 
 
-def _taken(received: bytearray) -> bytes | None:
+def _pop_message(received: bytearray) -> bytes | None:
     """Removes and returns the first complete message, or returns None."""
     if len(received) < 2:
         return None

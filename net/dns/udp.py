@@ -257,7 +257,7 @@ class UdpService:
             if not isinstance(found, ForwardedQuery):
                 return found
             if (kept := self._upstream.kept(found)) is not None:
-                return (_fitted(found, kept)[2:],)
+                return (_fit_to_datagram(found, kept)[2:],)
             if self._forwarded.acquire(blocking=False):
                 hand_over(found, (asker.address, port))
             else:
@@ -273,7 +273,7 @@ class UdpService:
     async def _forward(self, passed: ForwardedQuery, sender: tuple[str, int]) -> None:
         try:
             answer = await self._upstream.ask(passed, sender[0])
-            self._socket.sendto(_fitted(passed, answer), plain_socket.MSG_DONTWAIT, sender)
+            self._socket.sendto(_fit_to_datagram(passed, answer), plain_socket.MSG_DONTWAIT, sender)
         except OSError as error:
             log.debug("answer %s: %s", sender[0], error)
         except Exception:
@@ -282,6 +282,6 @@ class UdpService:
             self._forwarded.release()
 
 
-def _fitted(passed: ForwardedQuery, answer: bytes) -> bytes:
+def _fit_to_datagram(passed: ForwardedQuery, answer: bytes) -> bytes:
     bytes_max = passed.query.udp_bytes_max
     return answer if len(answer) <= bytes_max else message.truncated(passed.query, answer, bytes_max)

@@ -46,7 +46,7 @@ class ServerHealth:
 
     def was_silent(self, server: str, now: float) -> None:
         """Avoids the server for a time that doubles with each consecutive timeout."""
-        known = self._of(server)
+        known = self._server_state(server)
         if now < known.avoid_until:
             return  # concurrent queries count as one timeout
         known.silences += 1
@@ -57,9 +57,9 @@ class ServerHealth:
         return known is None or known.repeats_case
 
     def changed_case(self, server: str) -> None:
-        self._of(server).repeats_case = False
+        self._server_state(server).repeats_case = False
 
-    def _of(self, server: str) -> _Server:
+    def _server_state(self, server: str) -> _Server:
         if len(self._servers) >= SERVERS_MAX and server not in self._servers:
             self._servers.clear()
         return self._servers.setdefault(server, _Server())

@@ -58,9 +58,9 @@ def slots(balance: Balance, endpoints: Iterable[Endpoint], local: Host) -> tuple
         ready = _nearest(ready, local)
     match balance.policy:
         case "weighted" | "least-loaded":
-            return _weighted(ready)
+            return _weighted_slots(ready)
         case "source-hash":
-            return _hashed(ready)
+            return _hashed_slots(ready)
         case "round-robin":
             first = local.ordinal % len(ready)  # so that not all hosts begin with the same backend
             return (*ready[first:], *ready[:first])
@@ -79,7 +79,7 @@ def _nearest(ready: list[Endpoint], local: Host) -> list[Endpoint]:
     return [endpoint for endpoint in ready if endpoint.zone == local.zone] or ready
 
 
-def _weighted(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
+def _weighted_slots(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
     """Assigns slots by weight: exactly if the limit allows, and otherwise by the largest remainder."""
     weights = [max(endpoint.weight, 1) for endpoint in ready]
     divisor = math.gcd(*weights)
@@ -100,7 +100,7 @@ def apportioned(weights: Sequence[int], total: int) -> list[int]:
     return seats
 
 
-def _hashed(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
+def _hashed_slots(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
     """Gives each slot to the endpoint with the highest score, so adding or removing one moves only its own slots.
 
     This is rendezvous hashing (Thaler, Ravishankar, "Using name-based mappings to increase hit rates", 1998).
@@ -182,7 +182,7 @@ def service_rules(
             continue
         key, at = _key(port)
         if port.host_mode:
-            _straight(rules, port, endpoints, local, ipv6_prefix)
+            _add_host_mode_port(rules, port, endpoints, local, ipv6_prefix)
         elif count:
             _lead(rules, ("published" + at, key), Draw("published" + at, kind, count, frontend.vip, port.protocol))
             rules.elements["published_targets" + at, key] = struct.pack(">H", port.target)
@@ -202,7 +202,9 @@ def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
     rules.draws.add(draw)
 
 
-def _straight(rules: ServiceRules, port: Port, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes) -> None:
+def _add_host_mode_port(
+    rules: ServiceRules, port: Port, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes
+) -> None:
     """Adds a host-mode port. Leaves it alone without a local task, and refuses connections if none is ready."""
     here = sorted(
         (endpoint for endpoint in endpoints if endpoint.node_id == local.node_id), key=lambda endpoint: endpoint.task_id

@@ -374,10 +374,10 @@ def _prerouting(family: Family, veths: str, dns_peer_count: int) -> tuple[Rule, 
             family.redirect_by("dns_peers"),
         )
         rules = (*rules, peers)
-    return (*rules, _fixed(family), *_balance(family))
+    return (*rules, _fixed_address_rule(family), *_balance(family))
 
 
-def _fixed(family: Family) -> Rule:
+def _fixed_address_rule(family: Family) -> Rule:
     """Redirects the fixed addresses of services. Precedes balancing: in its network, the service owns the address."""
     key = family.only() + family.source() + family.destination(family.after_address)
     return rule("addresses that services have been given", key, family.redirect_by("fixed"))
@@ -412,7 +412,7 @@ def _local_output(family: Family) -> tuple[Rule, ...]:
     """Refuses the host's own clients before conntrack records them. An entry would outlive the refusal, and keep
     the next connection from the same port away from a backend that has become ready."""
     is_local = nft.connection_has(nft.CT_STATE, nft.STATE_NEW) + _OF_TCP + _TO_THIS_HOST
-    return (_vip_without_backends(family), _gone(family), *_ports_without_backends(family, is_local))
+    return (_vip_without_backends(family), _removed_task_rule(family), *_ports_without_backends(family, is_local))
 
 
 def _input(family: Family, veths: str) -> tuple[Rule, ...]:
@@ -435,7 +435,7 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
             family.to_own(CROSSING_PORT),
             nft.verdict(nft.ACCEPT),
         ),
-        rule("tasks that policies limit", nft.from_interface(veths), new, _limited(family)),
+        rule("tasks that policies limit", nft.from_interface(veths), new, _egress_jump(family)),
     )
 
 
@@ -447,13 +447,13 @@ def _by_mark(groups: str) -> bytes:
     return nft.set_mark() + nft.meta(nft.META_MARK) + nft.lookup(groups, nft.FIRST, nft.VERDICT)
 
 
-def _limited(family: Family) -> bytes:
+def _egress_jump(family: Family) -> bytes:
     """Sends new connections from a task with egress policies to its group's chain."""
     number = nft.lookup(f"egress{family.suffix}", nft.FIRST, nft.FIRST)
     return family.only() + family.source() + number + _by_mark("egress_groups")
 
 
-def _guarded(family: Family) -> bytes:
+def _ingress_jump(family: Family) -> bytes:
     """Sends packets for a task with ingress policies to its group's chain."""
     number = nft.lookup(f"ingress{family.suffix}", nft.FIRST, nft.FIRST)
     return family.only() + family.destination() + number + _by_mark("ingress_groups")
@@ -478,7 +478,7 @@ def _limits(family: Family, veths: str, metadata_service: bool) -> tuple[Rule, .
         rule("what was allowed goes on", known, accept),
         *(() if metadata_service else _metadata_service(family, veths)),
         rule("virtual addresses without a ready backend", family.to_pool(family.vip_pool), accept),
-        rule("tasks that policies limit", _limited(family)),
+        rule("tasks that policies limit", _egress_jump(family)),
     )
 
 
@@ -490,7 +490,7 @@ def _vip_without_backends(family: Family) -> Rule:
     )
 
 
-def _gone(family: Family) -> Rule:
+def _removed_task_rule(family: Family) -> Rule:
     """Refuses new connections to removed and suspended tasks.
 
     The conntrack entries of removed tasks are deleted (net/conntrack/connections.py), so later packets count as new.
@@ -524,7 +524,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
         rule("connections that a policy cut, to it", cut, family.destination_in("guarded"), refuse),
         rule("answers to outside clients that were given up", cut, nft.from_interface(tunnel), to_outside, refuse),
         _vip_without_backends(family),
-        _gone(family),
+        _removed_task_rule(family),
         *no_server,
         rule("published ports are open to all that policies let in", to_tasks, asked_outside(family), admit),
         rule("to other hosts: theirs to check", nft.to_interface(tunnel), from_tasks, accept),
@@ -532,7 +532,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
         rule("from outside, by another host, which let it in", nft.from_interface(tunnel), from_outside, admit),
         *(rule(f"trusted {cidr}", _from_trusted(family, cidr), to_tasks, admit) for cidr in family.trusted),
         rule("from outside", from_outside, to_tasks, not_allowed),
-        rule("tasks of this host that policies guard", _guarded(family)),
+        rule("tasks of this host that policies guard", _ingress_jump(family)),
         rule("tasks of this host", family.only(), family.destination(), tasks),
         rule("no such task", to_tasks, stranger),
         rule("tasks of internal networks stay inside", family.source_in("confined"), not_allowed),
@@ -542,7 +542,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
 def _admit(family: Family) -> tuple[Rule, ...]:
     """Returns the rules for outside and published traffic. They apply on the entry host and on the task's host."""
     return (
-        rule("tasks that policies guard", _guarded(family)),
+        rule("tasks that policies guard", _ingress_jump(family)),
         rule("everyone else's tasks", nft.verdict(nft.ACCEPT)),
     )
 

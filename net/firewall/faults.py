@@ -67,7 +67,7 @@ class FirewallFaults:
         desired = _with_keys(desired)
         owners = _owners(desired, self.faults)
         chosen = self._boundary.usable(_parts(owners))
-        return _assembled(desired, owners, chosen, final=True)
+        return _reduce_to_chosen(desired, owners, chosen, final=True)
 
     def failed_parts(self, desired: DesiredNetwork) -> list[Part]:
         parts = _parts(_owners(_with_keys(desired), self.faults))
@@ -89,7 +89,7 @@ class FirewallFaults:
         def attempt(chosen: Chosen) -> None:
             index = DesiredIndex()
             plan = new_plan()
-            tried = _assembled(desired, owners, chosen, final=False)
+            tried = _reduce_to_chosen(desired, owners, chosen, final=False)
             plan.advance(tried, index, index.advance(tried))
             try:
                 check(plan.ruleset)
@@ -189,7 +189,9 @@ def _service(service: Frontend, chosen: Chosen) -> Frontend:
     )
 
 
-def _assembled(desired: DesiredNetwork, owners: Collection[Owner], chosen: Chosen, *, final: bool) -> DesiredNetwork:
+def _reduce_to_chosen(
+    desired: DesiredNetwork, owners: Collection[Owner], chosen: Chosen, *, final: bool
+) -> DesiredNetwork:
     """Reduces `owners` to their chosen parts. Unless it is `final`, a policy that is missing has not been tried yet."""
     services = [owner for owner in owners if isinstance(owner, Frontend)]
     policies = {owner.policy_id: _policy(owner, chosen) for owner in owners if isinstance(owner, Policy)}

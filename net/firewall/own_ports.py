@@ -120,7 +120,7 @@ def _source(family: Family) -> Rule:
         from_own_port(),
         family.to_pool(family.host_pool, outside=True),
         family.original_source(),
-        nft.within(family.block),
+        nft.in_cidr(family.block),
         _DROP,
     )
 

@@ -160,7 +160,7 @@ class World:
     def _egress(self, connection: Connection) -> Step:
         source = connection.source
         target = connection.target
-        if itself(connection):
+        if is_to_itself(connection):
             return Step(EGRESS, True, "a task reaches itself")
         known = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
         if target.kind == OUTSIDE and known and all(network.internal for network in known):
@@ -168,15 +168,15 @@ class World:
         deciding = self._policies.deciding(source.service, EGRESS)
         if deciding is None:
             return Step(EGRESS, True, f"no policy limits what {source.label} may reach")
-        found = self._allowing(deciding, EGRESS, connection)
-        return _judged(EGRESS, deciding, found, f"{source.label} to {target.label}")
+        found = self._first_allowing_rule(deciding, EGRESS, connection)
+        return _verdict_step(EGRESS, deciding, found, f"{source.label} to {target.label}")
 
     def _ingress(self, connection: Connection) -> Step:
         source = connection.source
         target = connection.target
         if source.kind == HOST:
             return Step(INGRESS, True, "hosts reach every task")
-        if itself(connection):
+        if is_to_itself(connection):
             return Step(INGRESS, True, "a task reaches itself")
         default = self._default(connection)
         deciding = self._policies.deciding(target.service, INGRESS)
@@ -184,16 +184,16 @@ class World:
             return default
         if source.kind == OUTSIDE and not default.allowed:
             return default  # what is not exposed is not opened by policies
-        found = self._allowing(deciding, INGRESS, connection)
+        found = self._first_allowing_rule(deciding, INGRESS, connection)
         if found is not None and not found[1].peers and not default.allowed and not self._in_common(connection):
             return default
         description = f"{source.label} to {target.label}"
         if deciding.counting:
-            step = _judged(INGRESS, deciding, found, description)
+            step = _verdict_step(INGRESS, deciding, found, description)
             return Step(INGRESS, True, default.rule, step.would)
         if found is None and (silent := self._without_consent(connection)):
             return Step(INGRESS, False, f"no egress rule of {source.label} names tenant {silent}: both must agree")
-        return _judged(INGRESS, deciding, found, description)
+        return _verdict_step(INGRESS, deciding, found, description)
 
     def _without_consent(self, connection: Connection) -> str:
         """Returns the target's tenant if the source's egress rules must name it but do not, or else ""."""
@@ -203,7 +203,7 @@ class World:
             return ""
         return "" if self._policies.agrees(source, target.tenant) else target.tenant
 
-    def _allowing(
+    def _first_allowing_rule(
         self, deciding: ApplicablePolicies, direction: str, connection: Connection
     ) -> tuple[Policy, PolicyRule, int] | None:
         """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
@@ -226,7 +226,7 @@ class World:
         if connection.published:
             return Step(INGRESS, True, "published ports are open to all")
         if source.kind == OUTSIDE:
-            trusted = next((cidr for cidr in self._trusted if within(source.address, cidr)), "")
+            trusted = next((cidr for cidr in self._trusted if is_in_cidr(source.address, cidr)), "")
             if trusted:
                 return Step(INGRESS, True, f"the cluster trusts {trusted}")
             return Step(INGRESS, False, "from outside only published ports can be reached")
@@ -244,7 +244,7 @@ class World:
         return [network for network in known if not (connection.ipv6 and network.ipv6_disabled)]
 
 
-def itself(connection: Connection) -> bool:
+def is_to_itself(connection: Connection) -> bool:
     return connection.source.kind == connection.target.kind == TASK and (
         connection.source.address == connection.target.address
     )
@@ -253,12 +253,12 @@ def itself(connection: Connection) -> bool:
 def _peer_matches(peer: Peer, other: Party, policies: Policies) -> bool:
     if peer.services is not None:
         return other.kind == TASK and other.service is not None and policies.finds(peer.services, other.service)
-    if other.kind == TASK or peer.remote is not None or not within(other.address, peer.cidr):
+    if other.kind == TASK or peer.remote is not None or not is_in_cidr(other.address, peer.cidr):
         return False
-    return not any(within(other.address, cidr) for cidr in peer.excepted)
+    return not any(is_in_cidr(other.address, cidr) for cidr in peer.excepted)
 
 
-def within(address: str, cidr: str) -> bool:
+def is_in_cidr(address: str, cidr: str) -> bool:
     """Returns whether `address` is in `cidr`. The two may be of different families."""
     network = _network(cidr)
     parsed = ipaddress.ip_address(address)
@@ -270,7 +270,7 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     return ipaddress.ip_network(cidr)
 
 
-def _judged(
+def _verdict_step(
     direction: str, deciding: ApplicablePolicies, found: tuple[Policy, PolicyRule, int] | None, description: str
 ) -> Step:
     names = ", ".join(policy.name for policy in deciding.policies)

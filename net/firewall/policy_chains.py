@@ -226,7 +226,7 @@ def _nft_rules(line: Line, direction: str, family: Family) -> Iterator[Rule]:
         return
     if line.other == PEER_DNS and family.is_ipv6:
         return
-    match = _port(line.port) + _other(line, direction, family)
+    match = _port(line.port) + _match_other_end(line, direction, family)
     if line.action == COUNT:
         counters = [nft.count(counter_name(policy_id)) for policy_id in line.policies]
         for start in range(0, len(counters), RULE_COUNTERS_MAX):
@@ -251,10 +251,10 @@ def _port(port: PolicyPort | None) -> bytes:
     protocol = nft.meta(nft.META_L4PROTO) + nft.compare(bytes([PROTOCOLS[port.protocol]]))
     if not port.first:
         return protocol
-    return protocol + nft.destination_port(nft.FIRST) + nft.between(port.first, port.last)
+    return protocol + nft.destination_port(nft.FIRST) + nft.in_port_range(port.first, port.last)
 
 
-def _other(line: Line, direction: str, family: Family) -> bytes:
+def _match_other_end(line: Line, direction: str, family: Family) -> bytes:
     ingress = direction == INGRESS
     other_in = family.source_in if ingress else family.destination_in
     pool = family.from_pool if ingress else family.to_pool
@@ -275,7 +275,7 @@ def _other(line: Line, direction: str, family: Family) -> bytes:
             return family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS))
         case "cidr" if line.peer is not None:
             address = family.source() if ingress else family.destination()
-            excepted = b"".join(address + nft.within(_cidr(cidr), outside=True) for cidr in line.peer.excepted)
+            excepted = b"".join(address + nft.in_cidr(_cidr(cidr), outside=True) for cidr in line.peer.excepted)
             return pool(family.host_pool, outside=True) + pool(_cidr(line.peer.cidr)) + excepted
     raise ValueError(f"{line.other!r} is nothing that a line can ask for")
 
@@ -291,7 +291,7 @@ def _cidr(text: str) -> str:
 def asked_outside(family: Family) -> bytes:
     """Matches connections to a published port: those that were redirected but not addressed to a VIP."""
     redirected = nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
-    return redirected + family.original_destination() + nft.within(family.vip_pool, outside=True)
+    return redirected + family.original_destination() + nft.in_cidr(family.vip_pool, outside=True)
 
 
 def _digest(text: str) -> str:

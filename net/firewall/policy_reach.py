@@ -79,7 +79,7 @@ class PolicyReach:
         found = self._found.get(service_id)
         if found is None:
             source = self._services.get(service_id)
-            found = frozenset(self._reached(source)) if source is not None else frozenset()
+            found = frozenset(self._reachable_services(source)) if source is not None else frozenset()
             self._found[service_id] = found
         return found
 
@@ -93,15 +93,17 @@ class PolicyReach:
             egress = self._policies.deciding(self._services[service_id], EGRESS)
             rules = [rule for policy in (egress.policies if egress else ()) for rule in policy.egress or ()]
             peers = [peer for rule in rules for peer in rule.peers if peer.services is not None and peer.services.app]
-            found = frozenset(target_id for target_id in reached if not _named(peers, self._services[target_id]))
+            found = frozenset(
+                target_id for target_id in reached if not _selects_service(peers, self._services[target_id])
+            )
             self._unasked[service_id] = found
         return found
 
-    def _reached(self, source: Frontend) -> Iterator[str]:
+    def _reachable_services(self, source: Frontend) -> Iterator[str]:
         egress = self._policies.deciding(source, EGRESS)
         for policy in self._opening:
             if rules := self._ports_in(policy, source):
-                for target in self._selected(policy.selects):
+                for target in self._selected_services(policy.selects):
                     if _meet(rules, _ports_out(egress, target)):
                         yield target.service_id
         for service_id, policy in self._own_opening.items():
@@ -112,12 +114,12 @@ class PolicyReach:
         """Returns the ports of each ingress rule that names the source. Rules without peers need a shared network."""
         policies = self._policies
         tenant = policy.selects.tenant
-        ports = [rule.ports for rule in policy.ingress or () if _named(rule.peers, source)]
+        ports = [rule.ports for rule in policy.ingress or () if _selects_service(rule.peers, source)]
         return (
             [] if ports and policies.separates(source.tenant, tenant) and not policies.agrees(source, tenant) else ports
         )
 
-    def _selected(self, selector: Selector) -> Iterator[Frontend]:
+    def _selected_services(self, selector: Selector) -> Iterator[Frontend]:
         apps = self._by_app.get(selector.tenant, {})
         selected_apps = [apps.get(selector.app, {})] if selector.app else list(apps.values())
         for services in selected_apps:
@@ -137,11 +139,11 @@ def _ports_out(egress: ApplicablePolicies | None, target: Frontend) -> Iterator[
         return
     for policy in egress.policies:
         for rule in policy.egress or ():
-            if not rule.peers or _named(rule.peers, target):
+            if not rule.peers or _selects_service(rule.peers, target):
                 yield rule.ports
 
 
-def _named(peers: Iterable[Peer], service: Frontend) -> bool:
+def _selects_service(peers: Iterable[Peer], service: Frontend) -> bool:
     return any(peer.services is not None and matches(peer.services, service) for peer in peers)
 
 

@@ -70,8 +70,8 @@ class TenantLimits:
             steps.whole_set(_PUBLISHED, dict.fromkeys(keys), FIXED_SETS["host_ports"])
             _set_by_family(steps, _OPEN_AT, "cluster_ports", _open_at(desired, ports))
         if rebuild:
-            inward = (*_unrestricted(families, veths), *_input(families))
-            onward = (*_unrestricted(families, veths), *_forward(families))
+            inward = (*_unrestricted_rules(families, veths), *_input(families))
+            onward = (*_unrestricted_rules(families, veths), *_forward(families))
             steps.chain(CHAINS[0], Chain(inward, Hook("filter", INPUT, _BEFORE_POLICIES)))
             steps.chain(CHAINS[1], Chain(onward, Hook("filter", FORWARD, _BEFORE_POLICIES)))
 
@@ -107,7 +107,7 @@ def _set_by_family(steps: Steps, name: str, shaped_like: str, keys: Iterable[byt
         steps.whole_set(name + suffix, {key: None for key in unique if len(key) == shape.key_bytes}, shape)
 
 
-def _unrestricted(families: Sequence[Family], veths: str) -> Iterator[Rule]:
+def _unrestricted_rules(families: Sequence[Family], veths: str) -> Iterator[Rule]:
     yield rule("not from a task of this host", nft.from_interface(veths, unequal=True), _ACCEPT)
     yield rule("replies", nft.is_reply(), _ACCEPT)
     yield rule("TCP that opens no connection", nft.tcp_begins(no=True), _ACCEPT)

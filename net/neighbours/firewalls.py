@@ -11,7 +11,15 @@ from collections.abc import Collection
 from contextlib import closing
 
 from net.errors import KernelError
-from net.neighbours.firewalls_plan import ChainKey, OtherChain, OtherRule, RuleInsertion, chain_text, closed, plan
+from net.neighbours.firewalls_plan import (
+    ChainKey,
+    OtherChain,
+    OtherRule,
+    RuleInsertion,
+    chain_text,
+    closed_chains,
+    plan,
+)
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, nft
 from net.netlink.socket import (
     NETLINK_NETFILTER,
@@ -76,22 +84,22 @@ class OtherFirewalls:
         self._change([], ours)
 
     def in_the_way(self) -> list[str]:
-        """Describes the chains that lack our rules and so drop Fairway's traffic, except in `locked` tables."""
+        """Describes the chains that lack our rules and so drop Fairway's traffic, except in `locked_tables` tables."""
         chains = self._observe()
-        owned = self._owned()
+        owned = self._owned_tables()
         blocking = {opening.chain for opening in plan(chains, self._prefix)[0]}
         return [chain_text(chain) for chain in chains if chain.key in blocking and chain.key[:2] not in owned]
 
     def closed_inputs(self) -> list[str]:
         """Describes the input chains that drop connections by default."""
-        return [chain_text(chain) for chain in closed(self._observe()) if chain.hook == INPUT]
+        return [chain_text(chain) for chain in closed_chains(self._observe()) if chain.hook == INPUT]
 
     def locked(self) -> list[str]:
         """Returns the tables that drop Fairway's traffic and that only their owner may change, as in firewalld 2."""
         blocking = {opening.chain[:2] for opening in plan(self._observe(), self._prefix)[0]}
-        return sorted({name for _, name in blocking & self._owned()})
+        return sorted({name for _, name in blocking & self._owned_tables()})
 
-    def _owned(self) -> set[tuple[int, str]]:
+    def _owned_tables(self) -> set[tuple[int, str]]:
         """Returns the family and name of tables that only their owner may change."""
         found = set()
         for answer in self._dump(nft.NFT_MSG_GETTABLE, "list tables"):
@@ -182,7 +190,7 @@ def closed_inputs(prefix: str) -> list[str]:
         return firewalls.closed_inputs()
 
 
-def locked(prefix: str) -> list[str]:
+def locked_tables(prefix: str) -> list[str]:
     """Calls `OtherFirewalls.locked` on a temporary instance."""
     with closing(OtherFirewalls(prefix)) as firewalls:
         return firewalls.locked()

@@ -64,7 +64,7 @@ def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
     }
 
 
-def closed(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
+def closed_chains(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
     """Yields the base chains that drop or reject by default."""
     for chain in chains:
         if chain.hook in (FORWARD, INPUT) and (chain.drops or any(rule.final for rule in chain.rules)):
@@ -75,7 +75,7 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertio
     """Returns the rules to add, and the chains and handles of our rules to remove."""
     wanted = openings(prefix)
     by_key = {chain.key: chain for chain in chains}
-    places = {place.key: base.hook for base in closed(chains) for place in [_place(base, by_key)]}
+    places = {place.key: base.hook for base in closed_chains(chains) for place in [_place(base, by_key)]}
     add: list[RuleInsertion] = []
     remove: list[tuple[ChainKey, int]] = []
     for chain in chains:
@@ -84,7 +84,7 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertio
         if hook is None:
             remove += [(chain.key, rule.handle) for rule in ours]
             continue
-        before = _before(chain)
+        before = _insertion_index(chain)
         effective = chain.rules[: before if before is not None else len(chain.rules)]
         if [rule.opening for rule in ours] == [*range(len(wanted[hook]))] and set(ours) <= set(effective):
             continue
@@ -110,7 +110,7 @@ def _place(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> OtherChain:
     return base
 
 
-def _before(chain: OtherChain) -> int | None:
+def _insertion_index(chain: OtherChain) -> int | None:
     """Returns the index of the first rule that ours must precede, or None to append them."""
     if chain.key[1] == FIREWALLD:
         return next((number for number, rule in enumerate(chain.rules) if rule.opening < 0), None)

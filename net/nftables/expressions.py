@@ -239,7 +239,7 @@ def fib_destination_type(register: int = FIRST) -> bytes:
     return expression("fib", be32(1, register), be32(2, 3), be32(3, 2))
 
 
-def within(cidr: str, register: int = FIRST, *, outside: bool = False) -> bytes:
+def in_cidr(cidr: str, register: int = FIRST, *, outside: bool = False) -> bytes:
     """Compares the address in a register with a CIDR; a prefix of whole bytes would do without a mask."""
     address, length = cidr.split("/")
     packed = pack_address(address)
@@ -250,7 +250,7 @@ def within(cidr: str, register: int = FIRST, *, outside: bool = False) -> bytes:
     return mask(bits.to_bytes(len(packed)), register) + comparison
 
 
-def between(first: int, last: int, register: int = FIRST) -> bytes:
+def in_port_range(first: int, last: int, register: int = FIRST) -> bytes:
     """Compares a port in a register with a range, ends included."""
     if first == last:
         return compare(struct.pack(">H", first), register=register)

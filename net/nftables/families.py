@@ -71,10 +71,10 @@ class Family:
         return self.only() + self.destination() + nft.compare(self.tunnel_address) + nft.to_tcp_port(port)
 
     def to_pool(self, cidr: str, *, outside: bool = False) -> bytes:
-        return self.only() + self.destination() + nft.within(cidr, outside=outside)
+        return self.only() + self.destination() + nft.in_cidr(cidr, outside=outside)
 
     def from_pool(self, cidr: str, *, outside: bool = False) -> bytes:
-        return self.only() + self.source() + nft.within(cidr, outside=outside)
+        return self.only() + self.source() + nft.in_cidr(cidr, outside=outside)
 
     def original_source(self) -> bytes:
         """Loads the address that a connection came from before it was masqueraded."""

@@ -25,8 +25,8 @@ from net.overlay.plan import (
     mtu_bytes,
     overlay_of,
     overlay_of_hosts,
+    plan_replacements,
     pool_guards,
-    replacing,
     tunnel_differences,
 )
 from net.overlay.site_plan import INTERNET_MTU_BYTES, SITE_DESTINATIONS, guard_route
@@ -137,7 +137,7 @@ class OverlayDevice:
         local = desired.local
         self.underlay_bytes = self.underlay_mtu_bytes(desired)
         self.mtu_bytes = mtu_bytes(config.mtu_bytes, self.underlay_bytes - overhead_bytes(desired), local.address)
-        missing = ipv6_support.lacking(desired, self.mtu_bytes)
+        missing = ipv6_support.unsupported_reason(desired, self.mtu_bytes)
         if missing and missing != self.ipv6_lacking:
             log.warning("%s", missing)
         self.ipv6_lacking = missing
@@ -299,9 +299,9 @@ def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]
 
     The routes into WireGuard come before the FDB entries that need them, and go after those, or packets would be lost.
     """
-    old_routes, new_routes = replacing(wanted.routes, present.routes)
-    old_neighbours, new_neighbours = replacing(wanted.neighbours, present.neighbours)
-    old_forwardings, new_forwardings = replacing(wanted.forwardings, present.forwardings)
+    old_routes, new_routes = plan_replacements(wanted.routes, present.routes)
+    old_neighbours, new_neighbours = plan_replacements(wanted.neighbours, present.neighbours)
+    old_forwardings, new_forwardings = plan_replacements(wanted.forwardings, present.forwardings)
     removals = [rules.delete_rule(rule) for rule in present.rules - wanted.rules]
     removals += [routes.delete_route(route) for route in old_routes if not is_inner_route(route)]
     removals += [routes.delete_neighbour(neighbour) for neighbour in old_neighbours]

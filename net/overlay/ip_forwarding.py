@@ -49,13 +49,13 @@ class Forwarding:
             self._set([_IPV4], "1")
         if ipv6 and is_there() and _read(_IPV6) != "1":
             off.append("IPv6")
-            self._set(_listening(), _LISTENS_WHERE_FORWARDING)
+            self._set(_accept_ra_files(), _LISTENS_WHERE_FORWARDING)
             self._set([_IPV6], "1")
         return off
 
     def restore(self) -> None:
         """Restores the original values. Leaves forwarding on if none are recorded or other programs now need it."""
-        before = self._remembered()
+        before = self._saved_settings()
         for ipv6, name in ((False, "IPv4"), (True, "IPv6")):
             family = [path for path in before if path.startswith(str(_ADVERTISEMENTS)) == ipv6]
             if family and (reason := needed_by_others(ipv6=ipv6)):
@@ -68,14 +68,14 @@ class Forwarding:
         self._state_file.unlink(missing_ok=True)
 
     def _set(self, paths: list[Path], value: str) -> None:
-        before = self._remembered()
+        before = self._saved_settings()
         new = {str(path): _read(path) for path in paths if str(path) not in before}
         if new:
             self._remember({**before, **new})
         for path in paths:
             _write(path, value)
 
-    def _remembered(self) -> dict[str, str]:
+    def _saved_settings(self) -> dict[str, str]:
         try:
             found = json.loads(self._state_file.read_text())["before"]
             return {str(path): str(value) for path, value in found.items()}
@@ -121,7 +121,7 @@ def _with_ipv6_address() -> set[str]:
     return {line[5] for line in lines if line[3] == _GLOBAL}
 
 
-def _listening() -> list[Path]:
+def _accept_ra_files() -> list[Path]:
     """Returns the `accept_ra` files that are set to 1, including the default for new interfaces."""
     paths = _ADVERTISEMENTS.glob("*/accept_ra")
     return [path for path in paths if path.parent.name != "all" and _read(path) == _LISTENS]

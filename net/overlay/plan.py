@@ -206,7 +206,7 @@ def may_change_local(present: str, wanted: str) -> bool:
     return not present or not wanted or (":" in present) == (":" in wanted)
 
 
-def replacing(desired: set[K], observed: Iterable[K]) -> tuple[list[K], list[K]]:
+def plan_replacements(desired: set[K], observed: Iterable[K]) -> tuple[list[K], list[K]]:
     """Returns the items to remove and those to write. One replaced under the same key needs no removal."""
     present = set(observed)
     write = desired - present

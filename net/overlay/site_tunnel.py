@@ -70,7 +70,7 @@ class SiteTunnel:
         if previous is not None and previous[0] == basis and not compare:
             implementation = previous[1]
         else:
-            implementation, observed = self._mend(desired)
+            implementation, observed = self._repair(desired)
             updated_ids = {site_peer.node_id for site_peer in put}
             put += [
                 site_peer
@@ -94,7 +94,7 @@ class SiteTunnel:
         finally:
             remove_guard_routes(self._netlink)
 
-    def _mend(self, desired: DesiredTunnel) -> tuple[Implementation, Observed]:
+    def _repair(self, desired: DesiredTunnel) -> tuple[Implementation, Observed]:
         self._netlink.execute(routes.new_route(guard_route(desired.address)))
         try:
             link, observed, implementation, was_created = self._links.ensure(self._name)

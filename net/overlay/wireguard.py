@@ -83,7 +83,7 @@ class WireGuard:
             try:
                 if compare or known is None or known.epoch != device.epoch:
                     mtu_bytes = underlay_mtu_bytes() - overhead_bytes(desired)
-                    known, repairs = self._mend(device, mtu_bytes)
+                    known, repairs = self._repair(device, mtu_bytes)
                     found += [Difference(DEVICE, f"device {device.name}: {text}") for text in repairs]
                 self._tell(device, known, in_use=device.epoch == desired.config.encryption.sending)
             except (NetworkError, OSError) as error:
@@ -112,7 +112,7 @@ class WireGuard:
         self._keys.keep_only(())
         self.problem = ""
 
-    def _mend(self, device: Device, mtu_bytes: int) -> tuple[_AppliedState, list[str]]:
+    def _repair(self, device: Device, mtu_bytes: int) -> tuple[_AppliedState, list[str]]:
         repairs = []
         link, observed, implementation, was_created = self._links.ensure(device.name)
         if was_created:
@@ -132,7 +132,7 @@ class WireGuard:
         elif observed.peers.keys() != known.told.keys():
             repairs.append("its peers were changed")
         known.told = {key: peer for key, peer in known.told.items() if key in observed.peers}
-        self._calm(device.name, known)
+        self._disable_keepalives(device.name, known)
         self._drop(device, known, observed)
         return known, repairs
 
@@ -166,7 +166,7 @@ class WireGuard:
             known.told = {key: peer for key, peer in known.told.items() if key in device.peers}
 
     @staticmethod
-    def _calm(name: str, known: _AppliedState) -> None:
+    def _disable_keepalives(name: str, known: _AppliedState) -> None:
         """Disables the keepalives that triggered the first handshakes, so that idle hosts send nothing."""
         remaining = [peer for peer in known.greeted if peer.public_key in known.told]
         if remaining:

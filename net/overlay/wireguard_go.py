@@ -153,14 +153,14 @@ class UserSpace:
 
     def came_up(self, name: str, port: int) -> None:
         """Enlarges the buffers of the device's sockets, which appear shortly after it comes up."""
-        pid = self._recorded(name)
+        pid = self._recorded_pid(name)
         deadline = time.monotonic() + SOCKETS_SECONDS_MAX
         while pid is not None and not enlarge_udp_buffers(pid, port) and time.monotonic() < deadline:
             time.sleep(_POLL_SECONDS)
 
     def remove(self, name: str) -> None:
         """Ends the device's process, and with it the device."""
-        pid = self._recorded(name)
+        pid = self._recorded_pid(name)
         if pid is not None:
             _end(pid, self._children.get(name))
         self._children.pop(name, None)
@@ -194,7 +194,7 @@ class UserSpace:
     def _record(self, name: str) -> Path:
         return self._folder / f"{name}.json"
 
-    def _recorded(self, name: str) -> int | None:
+    def _recorded_pid(self, name: str) -> int | None:
         """Returns the pid recorded for a device, if that process is still running."""
         try:
             record = json.loads(self._record(name).read_text())

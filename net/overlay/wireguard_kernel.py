@@ -87,7 +87,7 @@ def set_peers(
     family: int, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0
 ) -> list[Request]:
     """Builds the requests that update peers, with at most PEERS_A_MESSAGE_MAX in each."""
-    packed = [_removed(key) for key in removed] + [_peer(peer, keepalive_seconds) for peer in put]
+    packed = [_removal_attribute(key) for key in removed] + [_peer(peer, keepalive_seconds) for peer in put]
     return [
         Request(
             family,
@@ -191,7 +191,7 @@ def _u16(kind: int, value: int) -> bytes:
     return attribute(kind, struct.pack("=H", value))
 
 
-def _removed(key: bytes) -> bytes:
+def _removal_attribute(key: bytes) -> bytes:
     return nest(0, attribute(_PEER_PUBLIC_KEY, key), u32(_PEER_FLAGS, _PEER_REMOVE))
 
 

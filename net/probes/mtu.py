@@ -21,7 +21,7 @@ from net.probes.mtu_plan import (
     ReducedPath,
     largest_bytes,
     least_bytes,
-    narrowed,
+    narrow_range,
     route_mtu_bytes,
     sample,
     search_probe_seconds,
@@ -77,13 +77,13 @@ class PathMtu:
         largest = largest_bytes(desired, overlay_bytes, underlay_bytes)
         async with trio.open_nursery() as nursery:
             for host in sample(others, number, self.reduced):
-                nursery.start_soon(self._look, host, largest)
+                nursery.start_soon(self._probe_host, host, largest)
         wanted = {node_id: route_mtu_bytes(desired, path.packet_bytes) for node_id, path in self.reduced.items()}
         if wanted != self._applied:
             await self._apply(wanted)
             self._applied = wanted
 
-    async def _look(self, host: Host, largest: int) -> None:
+    async def _probe_host(self, host: Host, largest: int) -> None:
         before = self.reduced.get(host.node_id)
         if await self._answers(host, largest, copies=1) is not None:
             self._note(host, None)
@@ -110,7 +110,7 @@ class PathMtu:
             async with trio.open_nursery() as nursery:
                 for size in tried:
                     nursery.start_soon(self._try, host, size, seconds, answered)
-            through, swallowed = narrowed(tried, answered, through, swallowed)
+            through, swallowed = narrow_range(tried, answered, through, swallowed)
         return through
 
     async def _try(self, host: Host, size: int, seconds: float, answered: set[int]) -> None:

@@ -72,7 +72,7 @@ def sections(through_bytes: int, swallowed_bytes: int) -> list[int]:
     return sorted({through_bytes + max(1, width * part // SECTIONS) for part in range(1, SECTIONS)} - {swallowed_bytes})
 
 
-def narrowed(
+def narrow_range(
     tried: Sequence[int], answered: Collection[int], through_bytes: int, swallowed_bytes: int
 ) -> tuple[int, int]:
     """Returns the largest size that passed, and the smallest larger one that failed."""

@@ -103,7 +103,7 @@ class PathObserver:
         found.differences.extend([*descriptions, *change.describe()])
         found.broken_rules.extend(change.broken())
         for vip in request.vips:
-            found.vip_differences.extend(about(vip, change))
+            found.vip_differences.extend(describe_vip_changes(vip, change))
         since = time.time() - RECENT_DRIFT_SECONDS
         found.recent_drift.extend(
             f"{time.time() - at:.0f} s ago: {drift}" for at, drift in self._counters.recent_drift if at > since
@@ -167,10 +167,10 @@ class PathObserver:
                 ):
                     # Use the route's MTU if it is smaller than the device's.
                     result.size_bytes = min(size_bytes, result.size_bytes or size_bytes)
-                    nursery.start_soon(probed, self._probe, address, result)
+                    nursery.start_soon(send_probes, self._probe, address, result)
 
 
-async def probed(probe: Probe, address: str, result: ProbeResult) -> None:
+async def send_probes(probe: Probe, address: str, result: ProbeResult) -> None:
     """Sends PROBES probes of `result.size_bytes` and notes the answers."""
 
     async def once() -> None:
@@ -190,7 +190,7 @@ def payload_bytes(address: str, packet_bytes: int) -> int:
     return packet_bytes - _IP_UDP_BYTES[6 if ":" in address else 4]
 
 
-def about(vip: str, change: RulesetChange) -> list[str]:
+def describe_vip_changes(vip: str, change: RulesetChange) -> list[str]:
     """Describes the parts of a ruleset change that concern a VIP."""
     key = pack_address(vip)
     descriptions = []

@@ -104,7 +104,7 @@ class Backend(Protocol):
 B = TypeVar("B", bound=Backend)
 
 
-def avoided(endpoints: Iterable[B], silent_node_ids: Collection[str]) -> list[B]:
+def avoided_endpoints(endpoints: Iterable[B], silent_node_ids: Collection[str]) -> list[B]:
     """Returns the ready endpoints on silent hosts whose services have a ready endpoint on another host."""
     ready = [endpoint for endpoint in endpoints if endpoint.ready] if silent_node_ids else []
     served = {endpoint.service_id for endpoint in ready if endpoint.node_id not in silent_node_ids}

@@ -143,7 +143,7 @@ class ProbeSocket:
             return None
 
     async def _ask(self, address: str, nonce: bytes, data: bytes, dont_fragment: bool, timeout_seconds: float) -> _Open:
-        waiting = _Open(_plain(address), time.monotonic())
+        waiting = _Open(_canonical_address(address), time.monotonic())
         asker = self._askers.get((plain_socket.AF_INET6 if ":" in address else plain_socket.AF_INET, dont_fragment))
         if asker is None:
             return waiting
@@ -169,7 +169,7 @@ class ProbeSocket:
                     break  # nothing is left, or an ICMP error for an earlier probe, which will time out
                 frame = frames.read(data)
                 waiting = self._open.get(frame.nonce) if frame is not None and frame.kind == frames.ANSWER else None
-                if waiting is not None and source[1] == self._port and _plain(source[0]) == waiting.address:
+                if waiting is not None and source[1] == self._port and _canonical_address(source[0]) == waiting.address:
                     waiting.rtt_seconds = time.monotonic() - waiting.sent_s
                     waiting.content = data[frames.FRAME_BYTES_MIN :]
                     waiting.answered.set()
@@ -219,7 +219,7 @@ class ProbeSocket:
             if frame is None or frame.kind == frames.ANSWER:
                 continue
             is_note = frame.kind == frames.NOTE
-            if (source[0] not in known and _plain(source[0]) not in known) or not self._allow(
+            if (source[0] not in known and _canonical_address(source[0]) not in known) or not self._allow(
                 _NOTE_COST if is_note else 1
             ):
                 self.refused_count += 1
@@ -300,6 +300,6 @@ def _answer_from(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int
 
 
 @functools.lru_cache(_ADDRESSES_KEPT_MAX)
-def _plain(address: str) -> str:
+def _canonical_address(address: str) -> str:
     """Returns the address in canonical form, without a link-local zone."""
     return str(ipaddress.ip_address(address.partition("%")[0]))

@@ -11,7 +11,7 @@ from net.proxy import checker_protocol as checker
 from net.proxy import syntax
 from net.proxy.clusters import cluster_of
 from net.proxy.parts import Parts
-from net.proxy.syntax import Json, http_filter, seconds, some, typed
+from net.proxy.syntax import Json, http_filter, seconds, truthy_fields, typed
 from net.proxy.table import MESH_LABEL, Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import FileMount, Frontend
@@ -85,7 +85,7 @@ def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
     """Yields a route's authentication filters. Raises Lacking."""
     route = entry.route
     if entry.label != MESH_LABEL and (vouched := parts.vouched.removed_on(entry.service, route)):
-        yield _without(vouched)
+        yield _header_removal_filter(vouched)
     if route.HasField("basic_auth"):
         yield _basic(parts, entry.service.tenant, route.basic_auth)
     if route.HasField("jwt_auth"):
@@ -95,7 +95,7 @@ def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
         yield _external(parts, entry.service, route.external_auth)
 
 
-def _without(names: Sequence[str]) -> Json:
+def _header_removal_filter(names: Sequence[str]) -> Json:
     steps = [
         {"remove_on_match": {"key_matcher": _name(name)}} if header_prefix(name) else {"remove": name} for name in names
     ]
@@ -114,7 +114,7 @@ def _name(name: str) -> Json:
 
 
 def _names(names: Sequence[str]) -> Json:
-    return some(patterns=list(map(_name, names)))
+    return truthy_fields(patterns=list(map(_name, names)))
 
 
 @functools.lru_cache(FILES_KEPT_MAX)
@@ -139,7 +139,7 @@ def _basic(parts: Parts, tenant: str, file: FileMount) -> Json:
     parts.users[name] = users
     about = {checker.TENANT: tenant, checker.FILE: name, checker.CLIENT: syntax.CLIENT_ADDRESS}
     cluster = _checker(parts, f"passwords>{tenant}/{file.name}")
-    asked = syntax.asking(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), about)
+    asked = syntax.http_service(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), about)
     passed = {"allowed_upstream_headers": _names([checker.USER])}
     return http_filter(
         "ext_authz.v3.ExtAuthz",
@@ -170,13 +170,13 @@ def _checker(parts: Parts, name: str) -> str:
 
 def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
     cluster = _for_questions(parts, cluster_of(parts, parts.sibling(service, auth.service), auth.port), auth.method)
-    asked = syntax.asking(cluster, AUTH_MS_MAX, _ABOUT_THE_REQUEST | {_CONTENT_TYPE: "%REQ(content-type)%"})
-    passed = some(
+    asked = syntax.http_service(cluster, AUTH_MS_MAX, _ABOUT_THE_REQUEST | {_CONTENT_TYPE: "%REQ(content-type)%"})
+    passed = truthy_fields(
         allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
     )
     return http_filter(
         "ext_authz.v3.ExtAuthz",
-        http_service=asked | some(path_override=auth.path, authorization_response=passed),
+        http_service=asked | truthy_fields(path_override=auth.path, authorization_response=passed),
         allowed_headers={"patterns": [syntax.pattern(".+")]},
         disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding", "content-type"]),
         status_on_error={"code": 503},
@@ -199,7 +199,7 @@ def _jwt(parts: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
     keys = parts.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*parts.files(auth.keys))
     if not keys:  # still plan the route, so that its deploy validates it
         yield http_filter("fault.v3.HTTPFault", abort={"http_status": 503, "percentage": syntax.share(0)})
-    provider = some(
+    provider = truthy_fields(
         issuer=auth.issuer,
         audiences=list(auth.audiences),
         local_jwks={"inline_string": keys or _NO_KEYS},

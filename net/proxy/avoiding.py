@@ -6,13 +6,13 @@ from collections.abc import Collection, Sequence
 from copy import deepcopy
 from dataclasses import replace
 
-from net.probes.silence import avoided
+from net.probes.silence import avoided_endpoints
 from net.proxy.clusters import is_canary
 from net.proxy.model import DesiredProxy
 from proto.objects_pb2 import Endpoint, Frontend
 
 
-def avoiding(desired: DesiredProxy, silent_node_ids: Collection[str]) -> DesiredProxy:
+def avoid_silent_hosts(desired: DesiredProxy, silent_node_ids: Collection[str]) -> DesiredProxy:
     """Marks tasks on silent hosts as not ready. Skips sticky services, whose sessions would not move back."""
     if not silent_node_ids:
         return desired
@@ -35,7 +35,7 @@ def _left_out(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids:
     versions = (
         [endpoint for endpoint in endpoints if is_canary(service, endpoint) == is_new] for is_new in (False, True)
     )
-    return {endpoint.address for version in versions for endpoint in avoided(version, silent_node_ids)}
+    return {endpoint.address for version in versions for endpoint in avoided_endpoints(version, silent_node_ids)}
 
 
 def _retries_connects(service: Frontend) -> bool:

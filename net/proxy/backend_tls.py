@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import certifi
 
 from net.proxy.parts import Parts
-from net.proxy.syntax import Json, extension, some
+from net.proxy.syntax import Json, extension, truthy_fields
 from proto.http_pb2 import BackendTls
 from proto.objects_pb2 import Frontend
 from spec.http.files import authorities_in
@@ -27,7 +27,7 @@ _PARAMETERS = {
 def transport_to(parts: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
     """Returns the TLS transport socket for connections to `target`. Raises Lacking."""
     name = tls.server_name or target.service
-    context = some(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
+    context = truthy_fields(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
     if not tls.unverified:
         own = [{"inline_string": authorities_in(pem)} for pem in parts.files(tls.ca)]
         context["validation_context"] = {

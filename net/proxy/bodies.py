@@ -105,7 +105,7 @@ def body_limit(size_bytes: int, to_grpc: bool) -> Json:
     if to_grpc:
         message_limit = syntax.script("messages", _MESSAGE_LIMIT, {"bytes": size_bytes})
         cases.insert(0, (_header("content-type", r"application/grpc([+;].*)?"), message_limit))
-    matchers = [{"predicate": case, "on_match": {"action": _running(then)}} for case, then in cases]
+    matchers = [{"predicate": case, "on_match": {"action": _execute_action(then)}} for case, then in cases]
     matcher = {"matcher_list": {"matchers": matchers}}
     return {LIMITER["name"]: typed("extensions.filters.http.composite.v3.CompositePerRoute", matcher=matcher)}
 
@@ -115,5 +115,5 @@ def _header(name: str, regex: str) -> Json:
     return {"single_predicate": {"input": source, "value_match": {"safe_regex": {"google_re2": {}, "regex": regex}}}}
 
 
-def _running(chosen: Json) -> Json:
+def _execute_action(chosen: Json) -> Json:
     return http_filter("composite.v3.ExecuteFilterAction", typed_config=chosen)

@@ -10,7 +10,7 @@ from net.proxy.backend_tls import transport_to
 from net.proxy.messages import TO_SERVERS, response_limits
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
-from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
+from net.proxy.syntax import Json, extension, seconds, socket_address, truthy_fields, typed
 from net.proxy.web_page import WEB_PAGE
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from proto.objects_pb2 import Endpoint, Frontend
@@ -75,8 +75,8 @@ def cluster_of(
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         config = {
             **(_through_mesh(own, name, target, caller) if secured else _direct(own, name, target, spoken)),
-            **_balanced(own, name, target, MESH_IN_PORT if meshed else port),
-            **some(lb_subset_config=http.canary_header and subsets),
+            **_balanced_cluster(own, name, target, MESH_IN_PORT if meshed else port),
+            **truthy_fields(lb_subset_config=http.canary_header and subsets),
         }
         if not secured and not spoken.http2:
             _add_single_use(own, config)
@@ -110,11 +110,11 @@ def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
         circuit_breakers=breakers(target.http),
         upstream_connection_options={"tcp_keepalive": KEEPALIVE},
         per_connection_buffer_limit_bytes=TCP_BUFFER_BYTES_MAX,
-        **_balanced(parts, name, target, port),
+        **_balanced_cluster(parts, name, target, port),
     )
 
 
-def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+def _balanced_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     assignment = _assignment(parts, name, target, port)
     outliers = _outliers(target.http)
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
@@ -149,7 +149,7 @@ def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
     return name
 
 
-def tunnelling(parts: Parts, cluster: str) -> str:
+def add_tunnel_cluster(parts: Parts, cluster: str) -> str:
     """Adds a copy of the cluster for tunnels, and returns its name.
 
     It uses HTTP/2, which supports half-close. Tunnels share no connection, so a stalled one blocks no other.
@@ -190,7 +190,7 @@ def plain_cluster(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: 
     options = typed(
         HTTP_OPTIONS,
         explicit_http_config={protocol: TO_SERVERS[protocol]},
-        common_http_protocol_options=some(
+        common_http_protocol_options=truthy_fields(
             **response_limits(parts.settings),
             idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
             max_requests_per_connection=http.connection_requests_max,

@@ -19,7 +19,7 @@ from net.proxy.peers import ATTEMPTS_MAX, failing_over, remote_cluster
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json
 from net.proxy.table import REGIONS_LABEL, Entry
-from net.proxy.tunnels import chosen_by, passing_on, taking
+from net.proxy.tunnels import chosen_by, passing_on, select_chain_action
 from proto.http_pb2 import Route
 
 CROSSINGS = "crossings"
@@ -40,7 +40,7 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
                 chains.append({"name": name, **passing_on(_stream_cluster(parts, crossing), ATTEMPTS_MAX)})
             for address in parts.both_families(crossing.vip):
                 sources = chosen.setdefault(address, {}).setdefault(str(crossing.port), {})
-                sources.update(dict.fromkeys(parts.both_families(*crossing.sources), taking(name)))
+                sources.update(dict.fromkeys(parts.both_families(*crossing.sources), select_chain_action(name)))
     if not chains:
         return [], []
     by_address = {
@@ -65,7 +65,7 @@ def _route(parts: Parts, crossing: Crossing) -> Json | None:
     if not isinstance(target, Remote):
         if takes_streams(target, crossing.port):
             return None
-        return routes.handling(parts, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
+        return routes.route_handling(parts, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
     if any(port.takes_streams for port in target.target.ports if port.number == crossing.port):
         return None
     cluster = remote_cluster(parts, crossing.caller, target, requests=True)

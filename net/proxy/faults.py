@@ -82,12 +82,12 @@ class ProxyPlanner:
     def _usable(self, desired: DesiredProxy) -> DesiredProxy:
         if not self.faults:
             return desired
-        return _assembled(desired, self._boundary.usable(_parts(desired)))
+        return _reduce_to_chosen(desired, self._boundary.usable(_parts(desired)))
 
     def _attempt(
         self, desired: DesiredProxy, refusal: Callable[[Configuration], str], chosen: Mapping[Part, _Input]
     ) -> None:
-        tried = _assembled(desired, chosen)
+        tried = _reduce_to_chosen(desired, chosen)
         if not chosen:  # without any route there would be no listener to show what is wrong with the host itself
             tried = replace(tried, closed_routes=[_HARMLESS], serves_ingress=True)
         if reason := refusal(plan(tried, self._settings, self._hosts)):
@@ -152,7 +152,7 @@ def _widened(route: Route) -> Route:
     return wider
 
 
-def _assembled(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredProxy:
+def _reduce_to_chosen(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredProxy:
     services = []
     closed = []
     for service in desired.services:
@@ -167,7 +167,7 @@ def _assembled(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredP
             else:
                 routes.append((route_name(route, index), route))
         if included:
-            services.append(_reduced(service, routes, Part(service.service_id, _MESH) in chosen))
+            services.append(_with_only_routes(service, routes, Part(service.service_id, _MESH) in chosen))
     left_out = {service.service_id for service in desired.services if Part(service.service_id) not in chosen}
     certificates = {
         host: certificate for host, certificate in desired.certificates.items() if Part(certificate.meta.id) in chosen
@@ -191,7 +191,7 @@ def _assembled(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredP
     )
 
 
-def _reduced(service: Frontend, routes: list[tuple[str, Route]], with_mesh: bool) -> Frontend:
+def _with_only_routes(service: Frontend, routes: list[tuple[str, Route]], with_mesh: bool) -> Frontend:
     """Returns the service with only these routes, which keep their names."""
     closes_mesh = service.http.HasField("mesh") and not with_mesh
     if len(routes) == len(service.http.routes) and not closes_mesh:

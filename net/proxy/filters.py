@@ -11,11 +11,11 @@ from net.proxy.auth import authentication
 from net.proxy.bodies import body_limit, error_pages
 from net.proxy.clusters import CANARY
 from net.proxy.forwarded import KEEP_UNDERSCORES, drop_lookalikes
-from net.proxy.limits import limiting
-from net.proxy.lingering import lingering
+from net.proxy.limits import limit_filter
+from net.proxy.lingering import delay_filters
 from net.proxy.parts import Parts
-from net.proxy.patterns import redirecting, rewriting
-from net.proxy.syntax import Json, extension, http_filter, seconds, share, some, typed, with_headers
+from net.proxy.patterns import redirect_filters, rewrite_filters
+from net.proxy.syntax import Json, extension, http_filter, seconds, share, truthy_fields, typed, with_headers
 from net.proxy.table import Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
@@ -29,7 +29,7 @@ CHAIN = "filter_chain.v3.FilterChainConfig"
 def per_route(filters: Sequence[Json], **configs: Json) -> Json:
     """Returns the route fields that attach `filters`. `configs` holds per-route settings by filter name."""
     if not filters:
-        return some(typed_per_filter_config=configs)
+        return truthy_fields(typed_per_filter_config=configs)
     named = [
         config if config["name"] in configs else config | {"name": f"{config['name']}.{number}"}
         for number, config in enumerate(filters)
@@ -46,13 +46,13 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: 
     route = entry.route
     parts.files(*files_of_route(route))
     filters = [
-        *lingering(parts, route),
+        *delay_filters(parts, route),
         *_on_responses(parts, route),
         *_guards(parts, entry),
         *_on_requests(parts, entry, [] if choice else targets),
         *filter(None, [choice]),
     ]
-    filters += rewriting(route.rewrite)
+    filters += rewrite_filters(route.rewrite)
     configs = {"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}
     if route.underscore_headers:
         filters.insert(0, drop_lookalikes(route, parts.vouched.removed_on(entry.service, route)))
@@ -71,7 +71,7 @@ def choosing_tasks(header: str, key: str) -> Json:
     return http_filter("header_to_metadata.v3.Config", request_rules=[rule])
 
 
-def allowing(policies: Sequence[Json]) -> Json:
+def rbac_filter(policies: Sequence[Json]) -> Json:
     """Returns an RBAC filter that answers 403 unless one of the policies matches."""
     return http_filter(
         "rbac.v3.RBAC", rules={"policies": {str(number): policy for number, policy in enumerate(policies)}}
@@ -98,12 +98,12 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
     route = entry.route
     if route.allow_from:
         clients = [{"remote_ip": syntax.cidr(cidr)} for cidr in route.allow_from]
-        yield allowing([{"permissions": [{"any": True}], "principals": clients}])
+        yield rbac_filter([{"permissions": [{"any": True}], "principals": clients}])
     if route.HasField("cors"):  # preflight requests carry no credentials
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
-        yield limiting(parts, entry)
-    yield from redirecting(route.redirects)  # first, so that nobody is asked for a password over plain HTTP
+        yield limit_filter(parts, entry)
+    yield from redirect_filters(route.redirects)  # first, so that nobody is asked for a password over plain HTTP
     yield from authentication(parts, entry)
 
 
@@ -112,7 +112,7 @@ def _cors(cors: http.Cors) -> Json:
         syntax.pattern(".+" if origin == "*" else re.escape(origin).replace(r"\*", "[a-z0-9_.-]+"))
         for origin in cors.origins
     ]
-    allowed = some(
+    allowed = truthy_fields(
         allow_methods=", ".join(cors.methods),
         allow_headers=", ".join(cors.headers),
         expose_headers=", ".join(cors.expose),
@@ -167,7 +167,7 @@ def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Ite
 def _fault(fault: http.Fault) -> Json:
     """Returns a fault injection filter. Envoy checks the end time itself, so it expires even without a daemon."""
     part = {"percentage": share(fault.share_millionths)}
-    effects = some(
+    effects = truthy_fields(
         delay=fault.delay_ms and {"fixed_delay": seconds(fault.delay_ms), **part},
         abort=fault.abort_status and {"http_status": fault.abort_status, **part},
         response_rate_limit=fault.bytes_per_second

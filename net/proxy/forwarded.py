@@ -23,12 +23,14 @@ _WITHOUT_PORT = rf"%CEL(re.extract(request.headers['x-forwarded-for'], r'{_WITH_
 _DROP_PORT = {"append": header("x-forwarded-for", _WITHOUT_PORT, "OVERWRITE_IF_EXISTS")}
 
 
-def _removing(name: Json) -> Json:
+def _removal_mutation(name: Json) -> Json:
     return {"remove_on_match": {"key_matcher": name}}
 
 
 def _filter_removing(name: Json) -> Json:
-    return syntax.mutating(_removing(name), RESTORE_REFERER)  # a filter of its own would slow every request
+    return syntax.header_mutation_filter(
+        _removal_mutation(name), RESTORE_REFERER
+    )  # a filter of its own would slow every request
 
 
 # CGI and WSGI read X_User as X-User, which a route's authentication may set.
@@ -59,7 +61,7 @@ def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
     """Returns the filter chain match and the `ingress_chain` options for each kind of peer."""
     unmarked = [{"remove": syntax.SOURCE}]
     direct: Json = {"use_remote_address": True, "skip_xff_append": True}
-    stranger = direct | {"early": [*unmarked, {"remove": "forwarded"}, _removing({"prefix": "x-forwarded-"})]}
+    stranger = direct | {"early": [*unmarked, {"remove": "forwarded"}, _removal_mutation({"prefix": "x-forwarded-"})]}
     believed = [*unmarked, _DROP_PORT]
     counted = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": believed}
     if not settings.trusted_proxies:

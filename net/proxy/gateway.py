@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from net.model import GATEWAY_PORT
 from net.policy import Selector
 from net.proxy import routes, syntax
-from net.proxy.clusters import KEEPALIVE, cluster_of, tcp_cluster, tunnelling
+from net.proxy.clusters import KEEPALIVE, add_tunnel_cluster, cluster_of, tcp_cluster
 from net.proxy.listeners import HANDSHAKE_TIME_MAX, TLS_INSPECTOR, listener, tls_for
 from net.proxy.mesh import host_name_for, passing_chain
 from net.proxy.model import INGRESS, ROUTES_SUFFIX, Offer, full_name, mesh_port, spiffe_id, takes_streams
@@ -36,11 +36,11 @@ def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
     hosts: dict[str, Json] = {}
     for offer in parts.desired.offers:
         with contextlib.suppress(Lacking):
-            served = _served(parts, offer.target, offer.port, hosts)
+            served = _plain_chains(parts, offer.target, offer.port, hosts)
             for name, callers in _by_server_name(offer).items():
                 identities = syntax.pattern("|".join(_identities(offer, selector) for selector in callers))
                 context = parts.mutual_tls_across(INGRESS, offer.peer, identities)
-                chains += [_secured(chain, name, context, alpn) for alpn, chain in served]
+                chains += [_with_tls(chain, name, context, alpn) for alpn, chain in served]
     if not chains:
         return [], []
     more: Json = {"listener_filters_timeout": HANDSHAKE_TIME_MAX, "tcp_keepalive": KEEPALIVE}
@@ -65,18 +65,18 @@ def _identities(offer: Offer, callers: Selector) -> str:
     return f"{re.escape(domain + callers.tenant)}/{'/'.join(steps)}(?:{ROUTES_SUFFIX})?"
 
 
-def _served(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -> list[tuple[list[str], Json]]:
+def _plain_chains(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -> list[tuple[list[str], Json]]:
     """Returns a port's filter chains without TLS, each with its ALPN protocols. Adds its routes to `hosts`."""
     host = host_name_for(target.service_id, str(port))
     streams = takes_streams(target, port)
     found: list[tuple[list[str], Json]] = []
     if port == target.http.port:
-        handled = routes.handling(parts, Entry(target, Route(), REGIONS_LABEL))
+        handled = routes.route_handling(parts, Entry(target, Route(), REGIONS_LABEL))
         hosts[host] = {"domains": [host], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **handled})}
     if not streams:
         tasks = cluster_of(parts, target)
     elif port == mesh_port(target):
-        tasks = tunnelling(parts, cluster_of(parts, target))
+        tasks = add_tunnel_cluster(parts, cluster_of(parts, target))
         found.append(([], passing_on(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
     else:
         tasks = f"tcp>{full_name(target)}/{port}"
@@ -93,8 +93,8 @@ def _served(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -
     return [*found, ([HTTP2] if streams else [], requests)]
 
 
-def _secured(chain: Json, name: str, context: Json, alpn: Sequence[str]) -> Json:
+def _with_tls(chain: Json, name: str, context: Json, alpn: Sequence[str]) -> Json:
     fresh = {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
     tls = tls_for(name, context | {"alpn_protocols": [HTTP2]}, require_client_certificate=True, **fresh)
-    tls["filter_chain_match"] |= syntax.some(application_protocols=list(alpn))
+    tls["filter_chain_match"] |= syntax.truthy_fields(application_protocols=list(alpn))
     return chain | tls

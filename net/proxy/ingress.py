@@ -14,7 +14,7 @@ from net.proxy.parts import Lacking, Parts
 from net.proxy.paths import doubted_paths, normalizer
 from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.streamed import with_streamed
-from net.proxy.syntax import Json, answer, extension, header, header_is, some
+from net.proxy.syntax import Json, answer, extension, header, header_is, truthy_fields
 from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
 from proto import http_pb2 as http
@@ -68,7 +68,7 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         if secure and not entry.route.allow_http:
             plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
             listed.append({"name": entry.name, "match": plain, **_TO_HTTPS})
-        listed += with_streamed(parts, {"match": routes.match(entry.route), **routes.handling(parts, entry)})
+        listed += with_streamed(parts, {"match": routes.match(entry.route), **routes.route_handling(parts, entry)})
     result: Json = {"domains": names, "routes": listed}
     if secure and not parts.settings.proxy_protocol:
         result["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
@@ -78,9 +78,10 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
 def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     settings = parts.settings
     peers = forwarded.peers(settings)
-    plain = [ingress_chain(parts, **options) | some(filter_chain_match=match) for match, options in peers]
+    plain = [ingress_chain(parts, **options) | truthy_fields(filter_chain_match=match) for match, options in peers]
     over_quic = [
-        ingress_chain(parts, codec_type="HTTP3", **options) | some(filter_chain_match=match) for match, options in peers
+        ingress_chain(parts, codec_type="HTTP3", **options) | truthy_fields(filter_chain_match=match)
+        for match, options in peers
     ]
     secure = []
     quic = []
@@ -89,8 +90,8 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
             with contextlib.suppress(Lacking):
                 context = parts.certificate(host, *_certificate(parts, host, tls))
                 tls_fields = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
-                secure += [_joined(chain, tls_fields) for chain in plain]
-                quic += [_joined(chain, _quic_for(host, context)) for chain in over_quic]
+                secure += [_merge_chain(chain, tls_fields) for chain in plain]
+                quic += [_merge_chain(chain, _quic_for(host, context)) for chain in over_quic]
     served = {name for chain in secure for name in chain["filter_chain_match"]["server_names"]}
     secure += tcp_chains(
         parts, table, served, lambda host, tls: parts.certificate(host, *_certificate(parts, host, tls))
@@ -115,7 +116,7 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     return result
 
 
-def _joined(chain: Json, ending: Json) -> Json:
+def _merge_chain(chain: Json, ending: Json) -> Json:
     return chain | ending | {"filter_chain_match": chain.get("filter_chain_match", {}) | ending["filter_chain_match"]}
 
 

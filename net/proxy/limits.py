@@ -13,7 +13,7 @@ from net.model import COUNTER_PORT
 from net.proxy import syntax
 from net.proxy.clusters import own_http2
 from net.proxy.parts import Parts
-from net.proxy.syntax import Json, extension, header, http_filter, seconds, share, socket_address, some, typed
+from net.proxy.syntax import Json, extension, header, http_filter, seconds, share, socket_address, truthy_fields, typed
 from net.proxy.table import Entry
 from proto.http_pb2 import RateLimit
 from spec.http.routes import match_of
@@ -46,21 +46,23 @@ _HEALTH_CHECK = {
 }
 
 
-def limiting(parts: Parts, entry: Entry) -> Json:
+def limit_filter(parts: Parts, entry: Entry) -> Json:
     """Returns the filter of a route that has a limit."""
     limit = entry.route.rate_limit
     name = limit.by.partition(":")[2]
     headers = {syntax.LIMIT_KEY: f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS}
     if limit.cluster_wide:
-        asked = syntax.asking(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
+        asked = syntax.http_service(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
     else:
-        asked = syntax.asking(_own_counter(parts, entry), OWN_COUNT_MS_MAX, headers)
+        asked = syntax.http_service(_own_counter(parts, entry), OWN_COUNT_MS_MAX, headers)
     return http_filter(
         "ext_authz.v3.ExtAuthz",
         http_service=asked | {"path_override": "/", "authorization_response": _OF_A_REFUSAL},
         failure_mode_allow=limit.cluster_wide,
         status_on_error={"code": "ServiceUnavailable"},
-        **some(filter_enabled=not limit.cluster_wide and {"runtime_key": CAN_COUNT, "default_value": {"numerator": 0}}),
+        **truthy_fields(
+            filter_enabled=not limit.cluster_wide and {"runtime_key": CAN_COUNT, "default_value": {"numerator": 0}}
+        ),
     )
 
 

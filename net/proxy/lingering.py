@@ -40,13 +40,13 @@ end
 """
 
 
-def lingering(parts: Parts, route: Route) -> Iterator[Json]:
+def delay_filters(parts: Parts, route: Route) -> Iterator[Json]:
     """Yields the filter that delays refusals, if the route needs it. It must come first."""
     if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
-        yield pausing(parts)
+        yield pause_filter(parts)
 
 
-def pausing(parts: Parts) -> Json:
+def pause_filter(parts: Parts) -> Json:
     parts.clusters[PAUSE] = syntax.own_cluster(PAUSE, parts.settings.folder / SOCKET)
     return syntax.script(PAUSE, _SCRIPT)
 

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy import routes, syntax
 from net.proxy.clusters import ADDRESS, KEEPALIVE, addressed_task, local_task
-from net.proxy.filters import allowing, choosing_tasks, filters_of, per_route
-from net.proxy.lingering import MAY_LINGER, pausing
+from net.proxy.filters import choosing_tasks, filters_of, per_route, rbac_filter
+from net.proxy.lingering import MAY_LINGER, pause_filter
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.messages import RESTORE_REFERER
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
@@ -61,7 +61,7 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
         **_PROBED,
     }
     listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **more)]
-    outgoing = [host for target in members if mesh_port(target) for host in _outgoing(parts, local, target)]
+    outgoing = [host for target in members if mesh_port(target) for host in _outgoing_hosts(parts, local, target)]
     tables = [_table(OUT, outgoing)]
     chain = passing_chain(
         parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
@@ -73,7 +73,7 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
         with contextlib.suppress(Lacking):
             context = parts.mutual_tls(target, anybody)
             chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
-            incoming.append(_incoming(parts, members, target))
+            incoming.append(_incoming_host(parts, members, target))
     if chains:
         listeners.append(
             listener(
@@ -92,8 +92,8 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
 def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json] = (), **more: object) -> Json:
     """Returns a chain for calls between services. All use the virtual host `host`, by default the called address."""
     noted = {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
-    restore = syntax.mutating(*syntax.replaced(noted), RESTORE_REFERER)
-    early = syntax.replaced(_NOTED | ({syntax.TARGET: host} if host else {}))
+    restore = syntax.header_mutation_filter(*syntax.header_replacements(noted), RESTORE_REFERER)
+    early = syntax.header_replacements(_NOTED | ({syntax.TARGET: host} if host else {}))
     return http_chain(parts, table, [*first, restore], early, **more)
 
 
@@ -110,7 +110,7 @@ def _table(name: str, hosts: Sequence[Json]) -> Json:
     return routes.route_configuration(name, [host for host in hosts if host["domains"]], vhost_header=syntax.TARGET)
 
 
-def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list[Json]:
+def _outgoing_hosts(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list[Json]:
     balanced = []
     addressed = []
     for caller in local:
@@ -118,7 +118,7 @@ def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list
             sources = header_is(syntax.SOURCE, parts.both_families(*parts.desired.members[caller.service_id]))
             route = {
                 "match": {**routes.EVERY_PATH, "headers": [sources]},
-                **routes.handling(parts, calls_of(target), caller),
+                **routes.route_handling(parts, calls_of(target), caller),
             }
             balanced.append(route)
             if "route" in route:
@@ -132,7 +132,7 @@ def _outgoing(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list
     ]
 
 
-def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
+def _incoming_host(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
     """Returns a member's virtual host. It rechecks networks and policies, since the caller's host is not trusted."""
     mesh = target.http.mesh
     reachable_from = [member for member in members if parts.desired.reaches(member, target)]
@@ -143,14 +143,14 @@ def _incoming(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Js
         ]
     if _is_routed_to(parts, target) or target.http.port in target.export.ports:  # gateways call as the ingress
         allowed.append((MeshRule(), [None]))
-    guard = allowing([_policy(parts, rule, callers) for rule, callers in allowed if callers])
+    guard = rbac_filter([_policy(parts, rule, callers) for rule, callers in allowed if callers])
     # The caller's proxy has the timeouts.
     forward = {"cluster": local_task(parts, target), "timeout": "0s", "idle_timeout": "0s"}
     route = {"match": routes.EVERY_PATH, "route": forward, **per_route([guard])}
     tunnel = route | {"match": {"connect_matcher": {}}, "route": forward | ENDS_TUNNEL}
     listed = with_streamed(parts, route)
     if not target.http.http2:
-        upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pausing(parts), guard])}
+        upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pause_filter(parts), guard])}
         listed = with_streamed(parts, route | upload) + listed
     return {
         "domains": parts.desired.members[target.service_id],

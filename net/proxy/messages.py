@@ -24,11 +24,11 @@ _MORE_HTTP = [{"prefix": protocol, "ignore_case": True} for protocol in ("TLS/",
 # With a chunked body, which would be lost, the name is one that it refuses.
 _ANY_PROTOCOL = "any"
 NOTE_UPGRADE = [
-    *syntax.replaced({syntax.UPGRADE: "%REQ(upgrade)%"}),
+    *syntax.header_replacements({syntax.UPGRADE: "%REQ(upgrade)%"}),
     {"append": header("upgrade", f"{_ANY_PROTOCOL}%REQ(transfer-encoding)%", "OVERWRITE_IF_EXISTS")},
 ]
 # Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early changes.
-NOTE_REFERER = syntax.replaced({syntax.REFERER: "%REQ(referer)%"})
+NOTE_REFERER = syntax.header_replacements({syntax.REFERER: "%REQ(referer)%"})
 RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}  # in the first filter
 # A number: 1, the first digits of the body's length, and a duration if the request has ended with its headers, which in
 # HTTP/2 no header tells. So it is 1 alone where a body of unknown length follows.

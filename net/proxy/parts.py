@@ -109,7 +109,7 @@ class Parts:
 
     def mutual_tls(self, own: Frontend | None, peer: Json) -> Json:
         """Returns the mutual TLS context of a service or (None) the ingress. `peer` matches the other SPIFFE ID."""
-        checked = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_named(peer)}
+        checked = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_peer_name_match(peer)}
         return self._identity(own.service_id if own is not None else INGRESS) | {"validation_context": checked}
 
     def mutual_tls_across(self, identity: str, region: PeerRegion, peer: Json) -> Json:
@@ -118,7 +118,7 @@ class Parts:
         name = f"ca-{hashlib.sha256(region.cluster_id.encode()).hexdigest()[:24]}"
         self.keys[name] = typed(_SECRET, name=name, validation_context={"trusted_ca": {"inline_string": region.ca_pem}})
         source = {"name": name, "sds_config": self.source(name, poll_interval=KEYS_POLLED_EVERY)}
-        checked = {"default_validation_context": _named(peer), "validation_context_sds_secret_config": source}
+        checked = {"default_validation_context": _peer_name_match(peer), "validation_context_sds_secret_config": source}
         return own | {"combined_validation_context": checked}
 
     def _identity(self, identity: str) -> Json:
@@ -132,5 +132,5 @@ class Parts:
         return [*addresses, *(ipv6_of(prefix, address) for address in addresses if prefix)]
 
 
-def _named(peer: Json) -> Json:
+def _peer_name_match(peer: Json) -> Json:
     return {"match_typed_subject_alt_names": [{"san_type": "URI", "matcher": peer}]}

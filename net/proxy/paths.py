@@ -15,7 +15,7 @@ from net.proxy.listeners import BUFFER_BYTES_MAX, ingress_chain
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, answer, extension, header, typed
 from proto.http_pb2 import Route
-from spec.http.paths import Spelling, normalized, refused
+from spec.http.paths import Spelling, refused_spellings, spellings_to_normalize
 
 NORMALIZER = "normalizer"
 SOCKET = "sockets/paths"
@@ -31,12 +31,14 @@ def doubted_paths(parts: Parts, routes: Sequence[Route]) -> list[Json]:
             "match": _match(spelling, second_pass=False),
             "route": {"cluster": _cluster(parts), "timeout": "0s", "idle_timeout": "0s"},
             "request_headers_to_add": [header(syntax.SOURCE, syntax.CLIENT_ADDRESS)],
-            **per_route([syntax.mutating(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES),  # the route decides on them
+            **per_route(
+                [syntax.header_mutation_filter(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES
+            ),  # the route decides on them
         }
-        for spelling in normalized(routes)
+        for spelling in spellings_to_normalize(routes)
     ]
     return again + [
-        {"match": _match(spelling, second_pass=True), **answer(400, REFUSAL)} for spelling in refused(routes)
+        {"match": _match(spelling, second_pass=True), **answer(400, REFUSAL)} for spelling in refused_spellings(routes)
     ]
 
 

@@ -89,12 +89,12 @@ end
 """
 
 
-def redirecting(rules: Sequence[http.UrlPattern]) -> Iterator[Json]:
+def redirect_filters(rules: Sequence[http.UrlPattern]) -> Iterator[Json]:
     if not rules:
         return
     path = f"%REQ(:path):{URL_BYTES_MAX}%"
     yield with_headers({_URL: f"%REQ(x-forwarded-proto):5%://%REQ(:authority):280%{path}", _PATH: path})
-    yield _replacing(
+    yield _replacement_filter(
         [
             (_PATH if sees_path_only(rule.pattern) else _URL, rule.pattern, _text(rule.pattern, rule.replacement) + " ")
             for rule in rules
@@ -103,14 +103,14 @@ def redirecting(rules: Sequence[http.UrlPattern]) -> Iterator[Json]:
     yield _script(f"local RULES = {{{', '.join(map(_table, rules))}}}{_REDIRECT}")
 
 
-def rewriting(change: http.UrlChange) -> Iterator[Json]:
+def rewrite_filters(change: http.UrlChange) -> Iterator[Json]:
     """Yields the rewrite filters. They must come last, so that no filter reroutes by the new path."""
     if not change.pattern:
         return
     path, _, query = change.replacement.partition("?")
     marked = _text(change.pattern, path) + " " + _text(change.pattern, query, around="\t") + " "
     yield with_headers({_PATH: f"%PATH(NQ:PATH):{URL_BYTES_MAX}%"})
-    yield _replacing([(_PATH, change.pattern, marked)])
+    yield _replacement_filter([(_PATH, change.pattern, marked)])
     yield _script(_REWRITE)
 
 
@@ -119,7 +119,7 @@ def _text(pattern: str, replacement: str, around: str = "") -> str:
     return "".join(part if isinstance(part, str) else f"{around}\\{part}{around}" for part in parts)
 
 
-def _replacing(steps: Sequence[tuple[str, str, str]]) -> Json:
+def _replacement_filter(steps: Sequence[tuple[str, str, str]]) -> Json:
     rules = [
         {
             "header": header,

@@ -12,7 +12,7 @@ from net.proxy.filters import filters_of
 from net.proxy.model import INGRESS, full_name
 from net.proxy.parts import Lacking, Parts
 from net.proxy.peers import ATTEMPTS_MAX, failing_over
-from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, some, typed
+from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, truthy_fields, typed
 from net.proxy.table import Entry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
@@ -62,10 +62,10 @@ def match(route: http.Route, *also: Json) -> Json:
     if route.methods:
         headers.append(header_is(":method", route.methods))
     query = [header_is(name, [value]) for name, value in sorted(route.query.items())]
-    return path | some(headers=headers, query_parameters=query)
+    return path | truthy_fields(headers=headers, query_parameters=query)
 
 
-def handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
+def route_handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
     """Returns a route without its match. `caller` is None for the ingress."""
     route = entry.route
     by = full_name(caller) if caller is not None else INGRESS
@@ -97,7 +97,7 @@ def _changes(side: str, changes: http.HeaderChanges) -> Json:
         for pairs, action in ((changes.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (changes.add, "APPEND_IF_EXISTS_OR_ADD"))
         for name, value in sorted(pairs.items())
     ]
-    return some(**{f"{side}_headers_to_add": added, f"{side}_headers_to_remove": list(changes.remove)})
+    return truthy_fields(**{f"{side}_headers_to_add": added, f"{side}_headers_to_remove": list(changes.remove)})
 
 
 def _new_path(route: http.Route, change: http.UrlChange) -> Json:
@@ -120,7 +120,7 @@ def _new_path(route: http.Route, change: http.UrlChange) -> Json:
 def _redirect(route: http.Route) -> Json:
     to = route.redirect
     port = 0 if (to.scheme, to.port) in (("http", 80), ("https", 443)) else to.port
-    place = some(scheme_redirect=to.scheme, host_redirect=to.host, port_redirect=port)
+    place = truthy_fields(scheme_redirect=to.scheme, host_redirect=to.host, port_redirect=port)
     return {"response_code": _REDIRECTS[to.status or 302], **place, **_new_path(route, to)}
 
 
@@ -143,15 +143,15 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
         }
         for mirror in route.mirrors
     ]
-    return _new_path(route, route.rewrite) | some(
+    return _new_path(route, route.rewrite) | truthy_fields(
         cluster=not weighted and _cluster(parts, entry.service, caller, route),
-        weighted_clusters=some(clusters=weighted),
+        weighted_clusters=truthy_fields(clusters=weighted),
         request_mirror_policies=mirrors,
         host_rewrite_literal=route.rewrite.host,
         timeout=seconds(route.timeout_ms),
         idle_timeout=route.idle_timeout_ms and seconds(route.idle_timeout_ms),
         retry_policy=retries_of(route, ATTEMPTS_MAX if any(target.export.failover for target in targets) else 3),
-        hash_policy=[_hashed(target.http.hash_by) for target in targets if target.http.balance in HASHING][:1],
+        hash_policy=[_hash_policy(target.http.hash_by) for target in targets if target.http.balance in HASHING][:1],
     )
 
 
@@ -161,7 +161,7 @@ def _cluster(parts: Parts, target: Frontend, caller: Frontend | None, way: Way) 
     )
 
 
-def _hashed(by: str) -> Json:
+def _hash_policy(by: str) -> Json:
     kind, _, name = by.partition(":")
     if kind == "header":
         return {"header": {"header_name": name}}
@@ -183,7 +183,7 @@ def retries_of(route: http.Route, attempts: int) -> Json:
         "retriable_status_codes": list(retries.statuses or (502, 503, 504)),
         "retriable_request_headers": [header_is(":method", retries.methods or _IDEMPOTENT)],
         **elsewhere,
-        **some(
+        **truthy_fields(
             per_try_timeout=retries.timeout_ms and seconds(retries.timeout_ms),
             retry_back_off=retries.back_off_ms and {"base_interval": seconds(retries.back_off_ms)},
         ),

@@ -24,7 +24,7 @@ def with_streamed(parts: Parts, route: Json) -> list[Json]:
         return [route | {"route": apart}]
     if "cluster" in apart and "request_mirror_policies" not in apart:  # a second route would double the time to load
         usual = dict(route["route"])
-        choice = _either(usual.pop("cluster"), apart["cluster"])
+        choice = _choose_by_body(usual.pop("cluster"), apart["cluster"])
         return [route | {"route": usual | choice}]
     headers = [syntax.header_is(syntax.BODY, [STREAMED]), *route["match"].get("headers", ())]
     return [route | {"match": route["match"] | {"headers": headers}, "route": apart}, route]
@@ -35,24 +35,26 @@ def _to_twins(parts: Parts, action: Json) -> Json:
         twin = single_use_name(user.get(key, ""))
         return user | {key: twin} if twin in parts.clusters else user
 
-    return changed(action, "cluster") | syntax.some(
-        weighted_clusters=syntax.some(clusters=[changed(cluster, "name") for cluster in _weighted(action)]),
+    return changed(action, "cluster") | syntax.truthy_fields(
+        weighted_clusters=syntax.truthy_fields(
+            clusters=[changed(cluster, "name") for cluster in _weighted_clusters(action)]
+        ),
         request_mirror_policies=[changed(mirror, "cluster") for mirror in action.get("request_mirror_policies", ())],
     )
 
 
-def _weighted(action: Json) -> list[Json]:
+def _weighted_clusters(action: Json) -> list[Json]:
     return list(action.get("weighted_clusters", {}).get("clusters", ()))
 
 
 def _drops_length(route: Json) -> bool:
-    changing = [route, *_weighted(route["route"])]
+    changing = [route, *_weighted_clusters(route["route"])]
     return any(
         name.lower() == "content-length" for part in changing for name in part.get("request_headers_to_remove", ())
     )
 
 
-def _either(usual: str, twin: str) -> Json:
+def _choose_by_body(usual: str, twin: str) -> Json:
     """Chooses between two clusters by using the BODY header as the random number; STREAMED is its lowest value.
 
     A matcher would be clearer, but routes would take 50% longer to load.

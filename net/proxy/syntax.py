@@ -21,7 +21,7 @@ ANSWERED = "answered"  # prefix of the counters of what the ingress answers itse
 LOGGED = "fairway.logged"  # metadata of requests for the access log
 
 
-def some(**fields: Any) -> Json:
+def truthy_fields(**fields: Any) -> Json:
     """Returns the fields whose values are truthy."""
     return {name: value for name, value in fields.items() if value}
 
@@ -76,25 +76,25 @@ def header(name: str, value: str, action: str = "OVERWRITE_IF_EXISTS_OR_ADD") ->
     return {"header": {"key": name, "value": value}, "append_action": action}
 
 
-def replaced(headers: dict[str, str]) -> list[Json]:
+def header_replacements(headers: dict[str, str]) -> list[Json]:
     """Returns mutations that give headers these values; an empty one removes the header."""
     return [step for name, value in headers.items() for step in ({"remove": name}, {"append": header(name, value)})]
 
 
 def answer(status: int, text: str = "") -> Json:
-    return {"direct_response": some(status=status, body=text and {"inline_string": text})}
+    return {"direct_response": truthy_fields(status=status, body=text and {"inline_string": text})}
 
 
-def mutating(*mutations: Json) -> Json:
+def header_mutation_filter(*mutations: Json) -> Json:
     """Returns a filter that changes request headers."""
     return http_filter("header_mutation.v3.HeaderMutation", mutations={"request_mutations": list(mutations)})
 
 
 def with_headers(headers: dict[str, str]) -> Json:
-    return mutating(*replaced(headers))
+    return header_mutation_filter(*header_replacements(headers))
 
 
-def asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
+def http_service(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
     return {
         "server_uri": {"uri": cluster, "cluster": cluster, "timeout": seconds(timeout_ms)},
         "authorization_request": {"headers_to_add": [{"key": name, "value": value} for name, value in headers.items()]},
@@ -103,7 +103,7 @@ def asking(cluster: str, timeout_ms: int, headers: dict[str, str]) -> Json:
 
 def script(name: str, source: str, context: Json | None = None) -> Json:
     """Returns a Lua filter. Filters with the same name share an interpreter, so per-route data goes in `context`."""
-    code = {"default_source_code": {"inline_string": source}, **some(filter_context=context)}
+    code = {"default_source_code": {"inline_string": source}, **truthy_fields(filter_context=context)}
     return http_filter("lua.v3.Lua", **code, shared_vm_id=name, clear_route_cache=False)
 
 

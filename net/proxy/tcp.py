@@ -16,7 +16,7 @@ from net.proxy.listeners import tls_for
 from net.proxy.model import mesh_port
 from net.proxy.parts import Lacking, Parts
 from net.proxy.peers import failing_over, fails_over
-from net.proxy.syntax import Json, answer, extension, header_is, seconds, some
+from net.proxy.syntax import Json, answer, extension, header_is, seconds, truthy_fields
 from net.proxy.table import Entry, tcp_of, tls_of
 from proto.http_pb2 import RouteTls
 from proto.objects_pb2 import Frontend
@@ -51,10 +51,10 @@ def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Cer
     chains = []
     for host, entry in routed.items():
         try:
-            chains.append(_closing(host) if entry.closed else _chain(parts, host, entry, certify))
+            chains.append(_closing_chain(host) if entry.closed else _chain(parts, host, entry, certify))
         except Lacking:
-            chains.append(_closing(host))
-    return chains + [_closing(name) for name in _withheld(parts, table, routed, served)] if routed else []
+            chains.append(_closing_chain(host))
+    return chains + [_closing_chain(name) for name in _withheld(parts, table, routed, served)] if routed else []
 
 
 def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: Collection[str]) -> list[str]:
@@ -76,17 +76,17 @@ def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: C
     return found
 
 
-def _closing(name: str) -> Json:
+def _closing_chain(name: str) -> Json:
     return {"filter_chain_match": {"server_names": [name]}}
 
 
 def _chain(parts: Parts, host: str, entry: Entry, certify: Certify) -> Json:
     route = entry.route
-    chain = _closing(host)
+    chain = _closing_chain(host)
     if not passes_through(route):
-        chain = tls_for(host, certify(host, route.tls) | some(alpn_protocols=list(route.tcp.alpn)))
+        chain = tls_for(host, certify(host, route.tls) | truthy_fields(alpn_protocols=list(route.tcp.alpn)))
     # Not a filter: that would decide at the client's first byte, after a service that speaks first has been heard.
-    chain["filter_chain_match"] |= some(source_prefix_ranges=_ranges(route.allow_from))
+    chain["filter_chain_match"] |= truthy_fields(source_prefix_ranges=_ranges(route.allow_from))
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
         stat_prefix="tcp",

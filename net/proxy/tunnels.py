@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
-from net.proxy.clusters import ADDRESS, addressed_task, cluster_of, tunnelling
+from net.proxy.clusters import ADDRESS, add_tunnel_cluster, addressed_task, cluster_of
 from net.proxy.parts import Lacking, Parts
 from net.proxy.syntax import Json, extension, typed
 from net.proxy.tcp import CONNECT_ATTEMPTS_MAX
@@ -32,7 +32,7 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
             with contextlib.suppress(Lacking):
                 for address, chain in _chains(parts, target, caller).items():
                     chains.append(chain)
-                    taken = dict.fromkeys(sources, taking(chain["name"]))
+                    taken = dict.fromkeys(sources, select_chain_action(chain["name"]))
                     for destination in parts.both_families(address):
                         chosen.setdefault(destination, {}).update(taken)
     by_target = {address: {"matcher": chosen_by("SourceIPInput", taken)} for address, taken in chosen.items() if taken}
@@ -42,7 +42,7 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
 def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
     """Returns the tunnel chains by destination address."""
     any_task, one_task = (
-        tunnelling(parts, cluster)
+        add_tunnel_cluster(parts, cluster)
         for cluster in (cluster_of(parts, target, 0, caller), addressed_task(parts, target, caller))
     )
     found = {target.vip: _chain(any_task, any_task)} if target.vip else {}
@@ -70,7 +70,7 @@ def passing_on(cluster: str, attempts: int, **more: object) -> Json:
     return {"filters": [proxy]}
 
 
-def taking(chain: str) -> Json:
+def select_chain_action(chain: str) -> Json:
     """Returns the `chosen_by` action that selects a filter chain."""
     name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain}
     return {"action": {"name": "chain", "typed_config": name}}

@@ -68,7 +68,7 @@ def endorse(key: ec.EllipticCurvePrivateKey, successor: x509.Certificate) -> byt
     return key.sign(_statement(successor), _SIGNATURE)
 
 
-def verified(source: Cluster | JoinGreeting, known: Collection[bytes]) -> list[x509.Certificate]:
+def verified_cas(source: Cluster | JoinGreeting, known: Collection[bytes]) -> list[x509.Certificate]:
     """Returns the trusted CAs that have a `known` fingerprint or descend from such a CA. Raises ValueError."""
     listed = authorities_of(source)
     if len(listed) > AUTHORITIES_MAX:

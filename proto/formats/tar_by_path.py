@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from proto.formats.tar_in import CHUNK_BYTES, SKIPPED_MAX, Incoming, entries, naming, renamed
+from proto.formats.tar_in import CHUNK_BYTES, SKIPPED_MAX, Incoming, entries, errors_naming, renamed
 from proto.formats.tar_out import DEPTH_MAX, in_chunks, packed_header
 from proto.rules.copy_rules import CopyRefused, parts_of, printable
 
@@ -75,7 +75,7 @@ class Unpacking:
                         self.skipped = [*self.skipped, printable(entry.name)][:SKIPPED_MAX]
                     elif parts := renamed(parts_of(entry.name), first, name):
                         linked = renamed(parts_of(entry.linkname), first, name) if entry.islnk() else []
-                        with naming("/".join(parts)):
+                        with errors_naming("/".join(parts)):
                             self._take(archive, entry, parts, linked)
                         self.file_count += 1
         except tarfile.TarError as error:

@@ -70,7 +70,7 @@ class Unpacking:
                     parts = renamed(parts_of(entry.name), first, name)
                     if parts:
                         self._finish_folders(parts)
-                        with naming(entry.name if self.exact else "/".join(parts)):
+                        with errors_naming(entry.name if self.exact else "/".join(parts)):
                             if self.before_file is not None and entry.isreg() and entry.sparse is None:
                                 self.before_file(entry.size)
                             self._take(archive, entry, regions, parts, first, name)
@@ -125,13 +125,13 @@ class Unpacking:
         """Sets the metadata of each new folder once no more entries go into it."""
         while self._made and next_parts[: len(self._made[-1][0])] != self._made[-1][0]:
             parts, entry = self._made.pop()
-            with suppress(*() if self.exact else (OSError,)), naming(entry.name), self._open(parts) as folder:
+            with suppress(*() if self.exact else (OSError,)), errors_naming(entry.name), self._open(parts) as folder:
                 self._describe(folder, entry)
 
     def _file(
         self, archive: tarfile.TarFile, entry: tarfile.TarInfo, regions: Sequence[tar_sparse.Region], parts: list[str]
     ) -> None:
-        with self._placed(parts) as (folder, temporary):
+        with self._temporary_name(parts) as (folder, temporary):
             descriptor = os.open(
                 temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=folder
             )
@@ -154,7 +154,7 @@ class Unpacking:
                 os.close(descriptor)
 
     def _special(self, entry: tarfile.TarInfo, parts: list[str]) -> None:
-        with self._placed(parts) as (folder, temporary):
+        with self._temporary_name(parts) as (folder, temporary):
             if entry.issym():
                 os.symlink(entry.linkname, temporary, dir_fd=folder)
             elif entry.isfifo():
@@ -202,7 +202,7 @@ class Unpacking:
     def _hard_link(self, source: list[str], parts: list[str]) -> None:
         if not source:
             raise CopyRefused(f"the archive's entry {'/'.join(parts)} is a link to what is not in it")
-        with self._open(source[:-1]) as there, self._placed(parts) as (folder, temporary):
+        with self._open(source[:-1]) as there, self._temporary_name(parts) as (folder, temporary):
             os.link(source[-1], temporary, src_dir_fd=there, dst_dir_fd=folder, follow_symlinks=False)
 
     def _mode(self, entry: tarfile.TarInfo) -> int:
@@ -228,7 +228,7 @@ class Unpacking:
             os.close(folder)
 
     @contextmanager
-    def _placed(self, parts: list[str]) -> Iterator[tuple[int, str]]:
+    def _temporary_name(self, parts: list[str]) -> Iterator[tuple[int, str]]:
         """Yields a folder and a temporary name in it. Renames the new file to `parts`, or removes it on failure."""
         with self._open(parts[:-1]) as folder:
             temporary = f".fairway-{secrets.token_hex(8)}"
@@ -271,7 +271,7 @@ def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
 
 
 @contextmanager
-def naming(name: str) -> Iterator[None]:
+def errors_naming(name: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -60,7 +60,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
         _failing.pop(name, None)
 
 
-def failing() -> list[tuple[str, float, str]]:
+def failing_loops() -> list[tuple[str, float, str]]:
     """Lists the loops that failed again after a restart: name, seconds since the first error, and last error."""
     return [(name, trio.current_time() - since_s, message) for name, (since_s, message) in sorted(_failing.items())]
 

@@ -70,7 +70,7 @@ def sync(path: Path) -> None:
     """Syncs a file, or the names in a folder."""
     is_folder = path.is_dir()
     try:
-        with _opened(path) as descriptor:
+        with _open_descriptor(path) as descriptor:
             os.fsync(descriptor)
     except OSError as error:
         # Some network file systems cannot sync a folder, and a write-only folder cannot be opened.
@@ -92,7 +92,7 @@ def sync_file_system(within: Path) -> None:
     """Syncs the whole file system that holds `within`. It works only on Linux."""
     import ctypes  # imported late, because it would slow the command line's start
 
-    with _opened(within) as descriptor:
+    with _open_descriptor(within) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(within))
         os.fsync(descriptor)  # without a journal, ext4 flushes the disk's cache only on fsync
@@ -108,7 +108,7 @@ def _files_and_folders(path: Path) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def _opened(path: Path) -> Iterator[int]:
+def _open_descriptor(path: Path) -> Iterator[int]:
     # Windows can sync only files that are open for writing, and cannot open folders.
     descriptor = os.open(path, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY | os.O_NONBLOCK)
     try:

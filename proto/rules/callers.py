@@ -67,7 +67,7 @@ class Rule:
     feature: str = ""  # a plural that says what needs that level
 
 
-def _each(callers: Who, names: str, *, mutates: bool = True) -> dict[str, Rule]:
+def _same_rule(callers: Who, names: str, *, mutates: bool = True) -> dict[str, Rule]:
     return dict.fromkeys(names.split(), Rule(callers, mutates))
 
 
@@ -82,7 +82,7 @@ def _changes(verb: Verb, scope: Scope, names: str, served_by: ServedBy = ServedB
 # Service -> method. Whatever acts on tasks, volumes or the state of a host is for voters, which ask on behalf of
 # operators; a worker needs no more than its session, its certificate, images, and what its own tasks mount.
 METHODS: dict[str, dict[str, Rule]] = {
-    "fairway.v1.Local": _each(
+    "fairway.v1.Local": _same_rule(
         LOCAL_ROOT,
         "Initialise Join Leave Status Restore Recover ExamineHost CheckHost "
         "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext Reconnect",
@@ -143,11 +143,11 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule GrowPools"),
     },
     "fairway.v1.Host": {
-        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations Announce"),
-        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", mutates=False),
-        **_each(HOSTS, "ListReadyTasks", mutates=False),
-        **_each(HOSTS, "RenewClaims Promise KeepSummary", mutates=False),
-        **_each(
+        **_same_rule(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations Announce"),
+        **_same_rule(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", mutates=False),
+        **_same_rule(HOSTS, "ListReadyTasks", mutates=False),
+        **_same_rule(HOSTS, "RenewClaims Promise KeepSummary", mutates=False),
+        **_same_rule(
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
@@ -155,13 +155,15 @@ METHODS: dict[str, dict[str, Rule]] = {
             """,
             mutates=False,
         ),
-        **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
-        **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
-        **_each(VOTERS, "RunBackupJob CheckBackupTarget", mutates=False),
-        **_each(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey SendProbe AwaitProbes", mutates=False),
+        **_same_rule(
+            VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"
+        ),
+        **_same_rule(VOTERS, "StoreAudit HoldFault TakeLayers"),
+        **_same_rule(VOTERS, "RunBackupJob CheckBackupTarget", mutates=False),
+        **_same_rule(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey SendProbe AwaitProbes", mutates=False),
     },
-    "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
-    "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
+    "grpc.health.v1.Health": _same_rule(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
+    "grpc.reflection.v1alpha.ServerReflection": _same_rule(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
 }
 
 # Methods of Control that wait until no host runs a build without them.

@@ -78,11 +78,11 @@ class Cron:
         """Returns the last run time that is after `since_unix_ms` and not after `unix_ms`."""
         for step in (timedelta(hours=1), timedelta(days=1), timedelta(days=32), timedelta(days=367)):
             begin = unix_ms - int(step.total_seconds() * 1000)
-            if begin > since_unix_ms and (found := self._last(begin, unix_ms)) is not None:
+            if begin > since_unix_ms and (found := self._last_run(begin, unix_ms)) is not None:
                 return found
-        return self._last(since_unix_ms, unix_ms)
+        return self._last_run(since_unix_ms, unix_ms)
 
-    def _last(self, since_unix_ms: int, unix_ms: int) -> int | None:
+    def _last_run(self, since_unix_ms: int, unix_ms: int) -> int | None:
         found = None
         moment = self.next_after(since_unix_ms)
         while moment is not None and moment <= unix_ms:

@@ -28,7 +28,7 @@ def is_asked(search: LogSearch) -> bool:
     return search != LogSearch()
 
 
-def checked(search: LogSearch, *, follow: bool) -> Search:
+def compile_search(search: LogSearch, *, follow: bool) -> Search:
     """Validates and compiles a search. Raises ValueError, with a message for the user."""
     if not search.pattern and (search.context_lines or search.newest_first or search.invert):
         raise ValueError("context_lines, newest_first and invert need a pattern")

@@ -29,11 +29,11 @@ def whole_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply
     """Yields a full listing for each reply of one stream. Daemons before 0.6.0 send only full listings."""
     listing = ListTasksReply()
     for reply in replies:
-        listing = _applied(listing, reply) if reply.partial else reply
+        listing = _apply_changes(listing, reply) if reply.partial else reply
         yield listing
 
 
-def _applied(before: ListTasksReply, changes: ListTasksReply) -> ListTasksReply:
+def _apply_changes(before: ListTasksReply, changes: ListTasksReply) -> ListTasksReply:
     lists: dict[str, list[Any]] = {}
     for name in _LISTS:
         gone = {*changes.removed_ids, *(item.meta.id for item in getattr(changes, name))}

@@ -11,11 +11,11 @@ from collections import Counter
 from collections.abc import Iterator
 
 from raft.rules import ALL_RULES, RULES, Rules, all_but
-from raft.simulation.many import quiet, results, seed_range
+from raft.simulation.many import results, seed_range, silence_logging
 from raft.simulation.plan import CLASSES, Plan, plan_of
 from raft.simulation.run import Result, run
 from raft.simulation.shrink import shrink
-from raft.simulation.tally import missing, table
+from raft.simulation.tally import missing_events, table
 
 PROGRESS_SECONDS = 30.0
 SHOWN_MAX = 5
@@ -24,7 +24,7 @@ SHOWN_MAX = 5
 def main(arguments: list[str] | None = None) -> int:
     """Runs the simulator, and returns exit status 1 if an invariant was violated."""
     options = _parser().parse_args(arguments)
-    quiet()
+    silence_logging()
     rules = all_but(options.guard_off) if options.guard_off else ALL_RULES
     if options.show or options.without or options.only is not None:
         return _one_by_one(options, rules)
@@ -67,7 +67,7 @@ def _positions(text: str) -> tuple[int, ...]:
         raise argparse.ArgumentTypeError(f"{text!r}: wanted positions of faults, such as 0,4,7") from None
 
 
-def _chosen(options: argparse.Namespace) -> Iterator[int]:
+def _seeds(options: argparse.Namespace) -> Iterator[int]:
     if options.seeds is not None:
         yield from options.seeds
         return
@@ -84,7 +84,7 @@ def _many(options: argparse.Namespace, rules: Rules) -> int:
     operations = 0
     failed = []
     counts: Counter[str] = Counter()
-    found = results(_chosen(options), rules, max(options.jobs, 1))
+    found = results(_seeds(options), rules, max(options.jobs, 1))
     for seed, result in found:
         now = time.monotonic()
         if options.minutes is not None and now - began > options.minutes * 60:
@@ -104,7 +104,7 @@ def _many(options: argparse.Namespace, rules: Rules) -> int:
     found.close()
     took = time.monotonic() - began
     print(table(counts))
-    if never := missing(counts):
+    if never := missing_events(counts):
         print(f"never happened in {runs} seeds: {', '.join(never)}")
     verdict = f"{len(failed)} broke a promise: {failed[:50]}" if failed else "no promise was broken"
     print(f"{runs} seeds in {took:.0f} s, {operations} operations of clients: {verdict}")
@@ -113,9 +113,9 @@ def _many(options: argparse.Namespace, rules: Rules) -> int:
 
 def _one_by_one(options: argparse.Namespace, rules: Rules) -> int:
     failed = False
-    for seed in _chosen(options):
+    for seed in _seeds(options):
         plan = plan_of(seed, options.without, options.only)
-        print(_described(plan))
+        print(_describe_plan(plan))
         result = run(plan, rules, options.show)
         print(f"seed {seed}: {result.violation or 'no promise was broken'}")
         failed = failed or bool(result.violation)
@@ -131,10 +131,10 @@ def _explain(seed: int, result: Result, rules: Rules, guard_off: str | None) -> 
         again += f" --without {','.join(shrunk.without)}"
     print(f"  fewer:  {again} --only {','.join(map(str, shrunk.only)) or ','} --show")
     print(f"  then:   {shrunk.violation}")
-    print("  " + _described(shrunk.plan(seed)).replace("\n", "\n  "))
+    print("  " + _describe_plan(shrunk.plan(seed)).replace("\n", "\n  "))
 
 
-def _described(plan: Plan) -> str:
+def _describe_plan(plan: Plan) -> str:
     always = sorted(plan.classes - {fault.kind for fault in plan.faults})
     lines = [f"plan of seed {plan.seed}: members {plan.names}, the first {plan.voters} vote; {', '.join(always)}"]
     return "\n".join(lines + [f"  {fault}" for fault in plan.faults])

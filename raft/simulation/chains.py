@@ -61,7 +61,7 @@ class ChainClient:
         member = self._leader if self._leader and dice.random() < 0.9 else dice.choice(self.plan.names)
         request = ProposeChain(tuple(Attempt(task, member) for task in chain), tuple(transactions))
         self.events.after(dice.uniform(0.0005, 0.02), self._arrive, member, request, chain)
-        self.events.after(PATIENCE_SECONDS, self._done, chain)
+        self.events.after(PATIENCE_SECONDS, self._on_chain_done, chain)
 
     def answered(self, attempt: Attempt, outcome: object, _seen: object) -> None:
         """Handles the answer to one part of a chain, however late it is."""
@@ -76,7 +76,7 @@ class ChainClient:
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
             self._refused.add(task.request_id)
         if all(part.succeeded or part.request_id in self._refused for part in self.chain):
-            self._done(self.chain)
+            self._on_chain_done(self.chain)
 
     def history(self) -> list[tuple[str, Operation]]:
         """Returns every operation with its register, except those that were refused."""
@@ -93,9 +93,9 @@ class ChainClient:
         if not self.hosts.ask(member, request):
             self._leader = ""
             self._refused.update(task.request_id for task in chain)
-            self._done(chain)
+            self._on_chain_done(chain)
 
-    def _done(self, chain: list[Task]) -> None:
+    def _on_chain_done(self, chain: list[Task]) -> None:
         if chain and chain is self.chain:
             self.chain = []
             self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)

@@ -56,7 +56,7 @@ class Checks:
                 self._vote(member.name, driver, receiver, message)
         for ticket, outcome in turn.answers:
             if isinstance(outcome, TransactionResult):
-                self._answered(ticket, outcome, algorithm.applied_index())
+                self._check_answer(ticket, outcome, algorithm.applied_index())
             elif outcome is None and isinstance(ticket, Probe) and algorithm.applied_index() < ticket.committed_before:
                 raise Violation(
                     f"{member.name} answered a current read as of entry {algorithm.applied_index()}; when it was asked "
@@ -170,7 +170,7 @@ class Checks:
         if first != receiver or self.leaders.get(vote.term) == name:
             raise Violation(f"{name} voted twice in term {vote.term}: for {first} and for {receiver}")
 
-    def _answered(self, ticket: object, outcome: TransactionResult, applied: int) -> None:
+    def _check_answer(self, ticket: object, outcome: TransactionResult, applied: int) -> None:
         self.acknowledged += 1
         request_id = ticket.request_id if isinstance(ticket, Attempt) else str(ticket)
         if outcome.revision > applied:

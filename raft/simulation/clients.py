@@ -141,13 +141,13 @@ class Client:
             task.succeeded = outcome.code == TransactionResult.OK
             if task.succeeded:
                 self._seen[task.register] = (task.value, outcome.revision)
-            self._done(task)
+            self._on_done(task)
         elif outcome is None:
             self._leader = attempt.member
             task.value = seen[0]
             task.succeeded = True
             self._seen[task.register] = seen
-            self._done(task)
+            self._on_done(task)
         else:
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
             self.events.after(self.dice.uniform(0.01, 0.15), self._try_again, task, self._attempts)
@@ -163,7 +163,7 @@ class Client:
             if not task.poison and (task.kind != "read" or task.succeeded)
         ]
 
-    def _done(self, task: Task) -> None:
+    def _on_done(self, task: Task) -> None:
         task.returned = self.events.now
         self.task = None
         self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)

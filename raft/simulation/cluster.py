@@ -17,7 +17,7 @@ from raft.settings import Peer, RaftSettings
 from raft.simulation.checks import Checks, Violation
 from raft.simulation.clients import Attempt, Probe, register_of
 from raft.simulation.clock import Clock
-from raft.simulation.disk import NOWHERE, Disk, PowerCut, formed
+from raft.simulation.disk import NOWHERE, Disk, PowerCut, initial_database
 from raft.simulation.events import Events
 from raft.simulation.file_disk import FileDisk
 from raft.simulation.member import NEVER, SimulatedMember
@@ -60,7 +60,7 @@ class Cluster:
         plan = self.plan
         level = FEATURE_LEVEL if name in plan.older else NEWER_LEVEL
         settings = RaftSettings(NOWHERE, name, "", 1, feature_level=level, **plan.settings)  # type: ignore[arg-type]
-        content = formed(plan.voters, name) if plan.names.index(name) < plan.voters else formed(0)
+        content = initial_database(plan.voters, name) if plan.names.index(name) < plan.voters else initial_database(0)
         dice = random.Random(f"member {name} {plan.seed}")
         disk = FileDisk(content, dice) if plan.real_files else Disk(content)
         return SimulatedMember(name, settings, disk, Clock(plan.drift[name]), dice, rules)

@@ -68,7 +68,7 @@ class Disk:
     def lose_all(self) -> None:
         """Replaces the disk with an empty one."""
         self._connection.close()
-        self._connection = _in_memory(formed(0))
+        self._connection = _in_memory(initial_database(0))
         self.lose_power()
 
     def close(self) -> None:
@@ -115,14 +115,14 @@ class Disk:
         return self._connection.in_transaction
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> sqlite3.Cursor:
-        self._before(sql)
+        self._before_statement(sql)
         return self._connection.execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Sequence[Any]]) -> sqlite3.Cursor:
-        self._before(sql)
+        self._before_statement(sql)
         return self._connection.executemany(sql, parameters)
 
-    def _before(self, sql: str) -> None:
+    def _before_statement(self, sql: str) -> None:
         if sql.startswith("select"):
             return
         self.writes += sql == "commit"
@@ -160,7 +160,7 @@ def _in_memory(content: bytes) -> sqlite3.Connection:
 
 
 @functools.cache
-def formed(voters: int, name: str = "a") -> bytes:
+def initial_database(voters: int, name: str = "a") -> bytes:
     """Returns the database of a member whose cluster has the voters "a", "b", ... With 0 voters it has no log."""
     database = open_database(":memory:")
     if voters:

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from raft.database import open_database
-from raft.simulation.disk import Disk, formed
+from raft.simulation.disk import Disk, initial_database
 
 SECTOR_BYTES = 512
 WAL_HEADER_BYTES = 32
@@ -42,7 +42,7 @@ class FileDisk(Disk):
         self.cut_at = ""
 
     def lose_all(self) -> None:
-        self._put(formed(0), b"")
+        self._put(initial_database(0), b"")
         self.lose_power()
 
     def close(self) -> None:

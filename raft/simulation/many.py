@@ -39,7 +39,7 @@ def seed_range(text: str) -> range:
     return found
 
 
-def quiet() -> None:
+def silence_logging() -> None:
     """Silences logging, because faults are expected in a simulation."""
     for name in ("raft", "pysyncobj"):
         logging.getLogger(name).setLevel(logging.CRITICAL + 1)
@@ -80,5 +80,5 @@ def _run_batch(work: Callable[[int], T], seeds: list[int]) -> list[tuple[int, T]
 
 
 def _run_seed(rules: Rules, seed: int) -> Result:
-    quiet()
+    silence_logging()
     return run(plan_of(seed), rules)

@@ -54,11 +54,11 @@ class Network:
         self._past: deque[tuple[str, str, Message]] = deque(maxlen=PAST_MAX)
 
     def is_up(self, sender: str, receiver: str) -> bool:
-        return self._way(sender, receiver).up
+        return self._link_state(sender, receiver).up
 
     def connect(self, sender: str, receiver: str) -> None:
         """Opens a new connection, whose messages do not queue behind those of the old one."""
-        way = self._way(sender, receiver)
+        way = self._link_state(sender, receiver)
         if not way.up:
             way.up = True
             way.last_at = self._events.now
@@ -66,7 +66,7 @@ class Network:
 
     def disconnect(self, sender: str, receiver: str) -> None:
         """Breaks a connection and notifies its sender."""
-        way = self._way(sender, receiver)
+        way = self._link_state(sender, receiver)
         if way.up:
             way.up = False
             way.number += 1
@@ -75,7 +75,7 @@ class Network:
 
     def block(self, sender: str, receiver: str, seconds: float, held: bool) -> None:
         """Silently blocks a connection for `seconds`."""
-        way = self._way(sender, receiver)
+        way = self._link_state(sender, receiver)
         way.blocked_until = max(way.blocked_until, self._events.now + seconds)
         way.held = held
 
@@ -94,7 +94,7 @@ class Network:
 
     def send(self, sender: str, receiver: str, message: Message) -> None:
         """Sends a message if the connection is up."""
-        way = self._way(sender, receiver)
+        way = self._link_state(sender, receiver)
         weather = self.weather
         dice = self._dice
         if not way.up:
@@ -142,7 +142,7 @@ class Network:
             return
         self._arrive(sender, receiver, message)
 
-    def _way(self, sender: str, receiver: str) -> _LinkState:
+    def _link_state(self, sender: str, receiver: str) -> _LinkState:
         way = self._ways.get((sender, receiver))
         if way is None:
             way = self._ways[sender, receiver] = _LinkState()

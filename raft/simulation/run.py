@@ -110,7 +110,7 @@ class _Story:
         for client in self.clients:
             client.active = False
         end = self.events.now + RECOVERY_SECONDS_MAX
-        if not self.events.run_until(end, self._well):
+        if not self.events.run_until(end, self._is_healthy):
             self._excuse()
             raise Violation(f"not well {RECOVERY_SECONDS_MAX:.0f} s after the last fault: {self._what_is_wrong()}")
         # Run one more operation per client, to prove that the cluster works.
@@ -118,7 +118,7 @@ class _Story:
             client.active = True
             client.begin()
             client.active = False
-        if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._well):
+        if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_healthy):
             self._excuse()
             raise Violation(f"requests after the storm hang: {self._what_is_wrong()}")
 
@@ -128,7 +128,7 @@ class _Story:
             return
         # A member that awaits its vote may hear no leader, so a non-member can raise its term. That term would
         # rightly depose the leader once replication to the member starts.
-        if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._repaired):
+        if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_repaired):
             self._excuse()
             raise Violation(f"votes of lost disks are not given anew: {self._what_is_not_repaired()}")
         self.events.run_until(self.events.now + 1.0)
@@ -145,7 +145,7 @@ class _Story:
         after = self.cluster.leader()
         if after is not leader or leader.driver.consensus.algorithm.term() != term:
             raise Violation(f"{leader.name}, leader of term {term}, was deposed in fine weather")
-        if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._well):
+        if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_healthy):
             raise Violation(f"not well after a calm time: {self._what_is_wrong()}")
 
     def _knock(self, term: int) -> None:
@@ -175,10 +175,10 @@ class _Story:
 
     # ---- verdict ------------------------------------------------------------------------------
 
-    def _well(self) -> bool:
+    def _is_healthy(self) -> bool:
         return not self._what_is_wrong()
 
-    def _repaired(self) -> bool:
+    def _is_repaired(self) -> bool:
         return not self._what_is_not_repaired()
 
     def _what_is_not_repaired(self) -> str:
@@ -214,7 +214,7 @@ class _Story:
         for register, history in by_register.items():
             try:
                 if explain(history) is None:
-                    raise Violation(f"the history of {register} is not linearizable: {_told(history)}")
+                    raise Violation(f"the history of {register} is not linearizable: {_format_history(history)}")
             except TooComplex:
                 undecided += 1
         return undecided
@@ -226,7 +226,7 @@ def _age_of_membership(journal: Journal) -> tuple[int, int]:
     return journal.term_at(index) or 0, index
 
 
-def _told(history: list[Operation]) -> str:
+def _format_history(history: list[Operation]) -> str:
     lines = []
     for operation in sorted(history, key=lambda operation: operation.invoked):
         outcome = {True: "", False: " refused", None: " unknown"}[operation.succeeded]

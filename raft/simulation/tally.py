@@ -73,7 +73,7 @@ NAMES = frozenset(name for names in GROUPS.values() for name in names)
 NEVER_WANTED = frozenset({"histories too complex to judge", "runs that lost a majority's disks"})
 
 
-def missing(counts: Mapping[str, int]) -> list[str]:
+def missing_events(counts: Mapping[str, int]) -> list[str]:
     """Returns what should have happened and never did."""
     return sorted(name for name in NAMES - NEVER_WANTED if not counts.get(name))
 

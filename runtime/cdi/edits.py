@@ -23,12 +23,12 @@ _KINDS = {stat.S_IFCHR: "c", stat.S_IFBLK: "b", stat.S_IFIFO: "p"}
 MODE_DEFAULT = 0o666  # runc's
 
 
-def filled(edits: CdiEdits) -> CdiEdits:
+def with_host_devices(edits: CdiEdits) -> CdiEdits:
     """Completes the device nodes from the host's files. Blocks, and raises InvalidRequest if one is missing."""
-    return dataclasses.replace(edits, nodes=tuple(_filled(node) for node in edits.nodes))
+    return dataclasses.replace(edits, nodes=tuple(_with_host_device(node) for node in edits.nodes))
 
 
-def _filled(node: CdiNode) -> CdiNode:
+def _with_host_device(node: CdiNode) -> CdiNode:
     if node.complete:
         return node
     try:
@@ -42,7 +42,7 @@ def _filled(node: CdiNode) -> CdiNode:
 
 
 def apply(oci: dict[str, Any], edits: CdiEdits) -> None:
-    """Applies edits returned by `filled` to `oci` (see runtime/oci/build.py) in place. Does no I/O."""
+    """Applies edits returned by `with_host_devices` to `oci` (see runtime/oci/build.py) in place. Does no I/O."""
     process = oci["process"]
     linux = oci["linux"]
     process["env"] = _environment(process["env"], edits.environment)

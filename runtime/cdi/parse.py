@@ -24,7 +24,7 @@ from runtime.cdi.model import (
     CdiNode,
     CdiSpec,
 )
-from spec.encodings import NotText, decoded, whole
+from spec.encodings import NotText, decoded, join_surrogates
 
 JSON_BYTES_MAX = 1 << 20
 YAML_BYTES_MAX = 256 << 10  # it is read far more slowly than JSON
@@ -188,7 +188,7 @@ class _Fields:
 
 def _checked_text(value: str, where: str) -> str:
     try:
-        text = whole(value)
+        text = join_surrogates(value)
     except ValueError as error:
         raise CdiFault(f"{where}: {error}") from None
     if len(text.encode()) > TEXT_BYTES_MAX or "\0" in text:

@@ -267,7 +267,7 @@ class Connection:
         subscribe = self._method("unary_stream", "events.v1.Events/Subscribe", api.Envelope)
         stream = subscribe(api.SubscribeRequest(filters=filters), metadata=metadata)
         try:
-            first = await self._greeted(stream)
+            first = await self._wait_subscribed(stream)
             self.error = ""
             self._note(healthy=True)
             yield first
@@ -334,7 +334,7 @@ class Connection:
             self._ready = trio.Event()
         self._changed.set()
 
-    async def _greeted(self, stream: Any) -> api.Envelope:
+    async def _wait_subscribed(self, stream: Any) -> api.Envelope:
         """Publishes greetings until the subscription delivers one."""
         publish = self._method("unary_unary", "events.v1.Events/Publish", Empty)
         request = api.PublishRequest(topic=HELLO_TOPIC)

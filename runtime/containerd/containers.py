@@ -136,7 +136,7 @@ class Containers:
         tasks = await self._connection.unary("tasks.v1.Tasks/List", api.ListTasksRequest(), api.ListTasksResponse)
         processes = {process.id or process.container_id: self._known(process) for process in tasks.tasks}
         return [
-            self._observed(entry, processes.get(entry.id) or self._unlisted(entry.id))
+            self._to_observation(entry, processes.get(entry.id) or self._find_unlisted(entry.id))
             for entry in containers.containers
         ]
 
@@ -189,7 +189,7 @@ class Containers:
         with suppress(RuntimeFailure):
             await self._connection.unary("tasks.v1.Tasks/Wait", request, api.WaitResponse, timeout_ms=wait_ms)
 
-    def _unlisted(self, container_id: str) -> api.Process | None:
+    def _find_unlisted(self, container_id: str) -> api.Process | None:
         """Finds a running task that containerd did not list, as 2.3 and later do when its shim is slow."""
         process = self._known(api.Process(id=container_id))
         return process if process.pid else None
@@ -203,7 +203,7 @@ class Containers:
             process.exit_status = 0 if process.pid else EXIT_CODE_UNKNOWN
         return process
 
-    def _observed(self, entry: api.Container, process: api.Process | None) -> ObservedContainer:
+    def _to_observation(self, entry: api.Container, process: api.Process | None) -> ObservedContainer:
         labels = dict(entry.labels)
         started_ms = entry.created_at.ToMilliseconds()
         if process is None:

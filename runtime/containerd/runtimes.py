@@ -31,7 +31,7 @@ class OciRuntime:
     options: AnyMessage | None
 
 
-def installed(named: Iterable[str]) -> list[str]:
+def installed_runtimes(named: Iterable[str]) -> list[str]:
     """Returns runc and those configured runtimes that are installed and usable."""
     kept = [name for name in dict.fromkeys((RUNC, *named)) if name == RUNC or shutil.which(program_of(name))]
     return [name for name in kept if name != CRUN or not _in_both_hierarchies()]

@@ -44,7 +44,7 @@ def find_leftovers(exec_folder: Path) -> list[Leftover]:
     A shim that is starting a process answers no request until the other ends of the FIFOs are open.
     """
     folders = list(exec_folder.iterdir()) if exec_folder.is_dir() else []
-    return [Leftover(folder, _held(folder)) for folder in folders]
+    return [Leftover(folder, _open_fifos(folder)) for folder in folders]
 
 
 async def end_leftovers(connection: Connection, left: Sequence[Leftover]) -> None:
@@ -90,7 +90,7 @@ async def _end(connection: Connection, folder: Path) -> None:
         log.warning("process %s of container %s is left", folder.name, container_id)
 
 
-def _held(folder: Path) -> tuple[int, ...]:
+def _open_fifos(folder: Path) -> tuple[int, ...]:
     """Opens the folder's FIFOs read-write, so that neither side blocks on opening (fifo(7))."""
     files = []
     for path in folder.iterdir():

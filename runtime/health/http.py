@@ -65,7 +65,7 @@ async def _answer(stream: trio.abc.Stream, connection: h11.Connection, body_byte
             return status, body
 
 
-def secured(stream: trio.abc.Stream, protocols: Sequence[str] = ()) -> trio.SSLStream[trio.abc.Stream]:
+def wrap_tls(stream: trio.abc.Stream, protocols: Sequence[str] = ()) -> trio.SSLStream[trio.abc.Stream]:
     """Wraps the stream in TLS without verifying the certificate, since a probe tests health and not identity."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -63,7 +63,7 @@ def effective(own: Healthcheck | None, image: Healthcheck | None) -> Check | Non
 
 def wait_ms(check: Check, state: HealthState, now_ms: int) -> int:
     """Returns the delay between the end of one probe and the start of the next."""
-    return check.start_interval_ms if _starting(check, state, now_ms) else check.interval_ms
+    return check.start_interval_ms if _is_starting(check, state, now_ms) else check.interval_ms
 
 
 def after_probe(check: Check, state: HealthState, passed: bool, now_ms: int) -> HealthState:
@@ -74,14 +74,14 @@ def after_probe(check: Check, state: HealthState, passed: bool, now_ms: int) -> 
     """
     if passed:
         return replace(state, health=Health.HEALTH_HEALTHY, failures=0)
-    if _starting(check, state, now_ms):
+    if _is_starting(check, state, now_ms):
         return state
     failures = state.failures + 1
     health = Health.HEALTH_UNHEALTHY if failures >= check.retries else state.health
     return replace(state, health=health, failures=failures)
 
 
-def _starting(check: Check, state: HealthState, now_ms: int) -> bool:
+def _is_starting(check: Check, state: HealthState, now_ms: int) -> bool:
     never_healthy = state.health == Health.HEALTH_STARTING
     return never_healthy and now_ms - state.started_ms < check.start_period_ms
 

@@ -71,7 +71,7 @@ def wait_ms(kind: Kind, pace: Pace, state: ProbeState) -> int:
     return pace.interval_ms
 
 
-def needed(pace: Pace, state: ProbeState) -> int:
+def successes_needed(pace: Pace, state: ProbeState) -> int:
     """Returns how many consecutive successes a failing probe needs to pass."""
     longest = max(pace.successes, HOLD_MS_MAX // pace.interval_ms if pace.holds else 0)
     return min(pace.successes << max(state.flaps - 1, 0), longest)
@@ -82,7 +82,7 @@ def after_probe(kind: Kind, pace: Pace, state: ProbeState, passed: bool, now_ms:
     if passed:
         successes = state.successes + 1
         after = replace(state, successes=successes, failures=0)
-        if state.verdict is not True and successes >= needed(pace, state):
+        if state.verdict is not True and successes >= successes_needed(pace, state):
             return replace(after, verdict=True, passed_since_ms=now_ms)
         return after
     failures = state.failures + 1

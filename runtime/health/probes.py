@@ -91,7 +91,7 @@ async def probe_once(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
             message = (error.strerror or str(error)).lower()
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             message = f"the connection broke: {error.__cause__ or error}"
-    return f"{_what(probe)}: {message}"[:WORDS_CHARACTERS_MAX] if message else ""
+    return f"{_describe_probe(probe)}: {message}"[:WORDS_CHARACTERS_MAX] if message else ""
 
 
 async def _probe(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
@@ -109,7 +109,7 @@ async def _probe(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
 
 async def _http(probe: Probe, way: ProbeTarget, plain: trio.abc.Stream) -> str:
     settings = probe.http
-    stream: trio.abc.Stream = http_get.secured(plain) if settings.tls else plain
+    stream: trio.abc.Stream = http_get.wrap_tls(plain) if settings.tls else plain
     headers = [(header.name, header.value) for header in settings.headers]
     status, _ = await http_get.get(stream, f"{way.address}:{settings.port}", settings.path or "/", headers)
     low = settings.status_min or STATUS_MIN
@@ -121,7 +121,7 @@ async def _grpc(probe: Probe, way: ProbeTarget, plain: trio.abc.Stream) -> str:
     from runtime.health import grpc as grpc_health  # h2 takes some megabytes, and few tasks need it
 
     settings = probe.grpc
-    stream: trio.abc.Stream = http_get.secured(plain, ["h2"]) if settings.tls else plain
+    stream: trio.abc.Stream = http_get.wrap_tls(plain, ["h2"]) if settings.tls else plain
     return await grpc_health.check(stream, f"{way.address}:{settings.port}", settings.service, settings.tls)
 
 
@@ -129,7 +129,7 @@ def _port(probe: Probe) -> int:
     return probe.http.port or probe.grpc.port or probe.tcp.port
 
 
-def _what(probe: Probe) -> str:
+def _describe_probe(probe: Probe) -> str:
     if probe.HasField("http"):
         return f"GET :{probe.http.port}{without_query(probe.http.path) or '/'}"
     if probe.HasField("grpc"):

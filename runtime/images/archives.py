@@ -1,7 +1,7 @@
 """Reads OCI layout and `docker save` archives, plain or gzipped, without extracting them.
 
 No file is ever written under a name from the archive. Sizes, digests and platform are verified before use. Everything
-except `opened` blocks and runs in a thread.
+except `open_archive` blocks and runs in a thread.
 """
 
 from __future__ import annotations
@@ -74,12 +74,14 @@ class Archive:
 
 
 @asynccontextmanager
-async def opened(path: Path, folder: Path, unpacked: Callable[[int], None] | None = None) -> AsyncIterator[Archive]:
+async def open_archive(
+    path: Path, folder: Path, unpacked: Callable[[int], None] | None = None
+) -> AsyncIterator[Archive]:
     """Opens an archive, first decompressing a gzipped one to a temporary file in `folder`.
 
     `unpacked` receives the size so far and may raise to abort. Raises InvalidImage, or OSError on a full disk.
     """
-    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_made(folder)) as spare:
+    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_ensure_folder(folder)) as spare:
         file: IO[bytes] = raw
         if raw.read(2) == GZIP_MAGIC:
             file = spare
@@ -108,7 +110,7 @@ def check(archive: Archive, name: str | None, architecture: str) -> list[archive
     return images
 
 
-def _made(folder: Path) -> Path:
+def _ensure_folder(folder: Path) -> Path:
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     return folder
 

@@ -27,7 +27,7 @@ from runtime.images.content import ContentStore
 from runtime.images.manifests import Blob, Manifest
 from runtime.images.names import normalise_reference, with_digest
 from runtime.images.proof import Claim, Proof, claims_of, verified_download
-from runtime.images.streams import as_generator, for_each, from_thread, once
+from runtime.images.streams import as_generator, for_each, from_thread, single_chunk
 from runtime.images.unpack import LayerProgress, Unpacker
 from runtime.model import ImageConfig, LoadedImage
 from spec.nginx import starts_nginx
@@ -72,9 +72,9 @@ class ImageStore:
         """
         folder, unpacked = (self._work_folder, None) if gate is None else (path.parent, gate.unpacked)
         try:
-            async with archive.opened(path, folder, unpacked) as opened:
+            async with archive.open_archive(path, folder, unpacked) as opened:
                 found = await trio.to_thread.run_sync(archive.check, opened, name, self._architecture)
-                loaded = [_loaded(image.name, image.manifest, _config_of(image)) for image in found]
+                loaded = [_loaded_image(image.name, image.manifest, _config_of(image)) for image in found]
                 if gate is not None:
                     await gate.admit(loaded)
                 async with self._connection.lease() as lease:
@@ -127,7 +127,7 @@ class ImageStore:
                     await self._take_layer(layer, fetch, lease, labels)
                 else:
                     claims = [claim for claim in unproven if claim.digest == layer.digest]
-                    await _twice(partial(self._prove_layer, layer, claims, proof.folder, fetch, lease, labels))
+                    await _retry_once(partial(self._prove_layer, layer, claims, proof.folder, fetch, lease, labels))
                 if on_layer is not None:
                     on_layer(layer)
                 arrived[layer.digest].set()
@@ -142,7 +142,7 @@ class ImageStore:
             if unpacking is not None and unpacking.done:
                 await self._unpacker.keep(manifest, config)
             await self._name(normalise_reference(name), manifest)
-        return _loaded(normalise_reference(name), manifest, config)
+        return _loaded_image(normalise_reference(name), manifest, config)
 
     async def claims(self, manifest_digests: Iterable[str]) -> set[Claim]:
         """Returns the layers of the given images, skipping images that this host lacks."""
@@ -161,7 +161,7 @@ class ImageStore:
     async def _take_layer(self, layer: Blob, fetch: Fetch, lease: str, labels: Mapping[str, str]) -> None:
         async with self._taking.setdefault(layer.digest, trio.Lock()):
             if not await self._content.held(layer, lease):
-                await _twice(lambda: self._content.write(layer, as_generator(fetch(layer.digest)), lease, labels))
+                await _retry_once(lambda: self._content.write(layer, as_generator(fetch(layer.digest)), lease, labels))
 
     async def _prove_layer(
         self, layer: Blob, claims: Sequence[Claim], folder: Path, fetch: Fetch, lease: str, labels: Mapping[str, str]
@@ -173,7 +173,7 @@ class ImageStore:
 
     async def list(self) -> Sequence[LoadedImage]:
         """Lists the images by name, skipping those whose manifest or configuration is missing or invalid."""
-        return [_loaded(*image) for image in await self.described()]
+        return [_loaded_image(*image) for image in await self.described()]
 
     async def described(self) -> Sequence[tuple[str, Manifest, ImageConfig]]:
         """Returns the name, manifest and configuration of each image in `list`."""
@@ -281,10 +281,10 @@ class ImageStore:
     async def _store_documents(
         self, manifest: Manifest, documents: dict[str, bytes], lease: str, owner: Mapping[str, str]
     ) -> None:
-        await self._content.write(manifest.config, once(documents[manifest.config.digest]), lease, owner)
+        await self._content.write(manifest.config, single_chunk(documents[manifest.config.digest]), lease, owner)
         blob = Blob(manifest.digest, manifest.size_bytes, manifest.media_type)
         labels = {**image_model.references(manifest), **owner}
-        await self._content.write(blob, once(documents[manifest.digest]), lease, labels)
+        await self._content.write(blob, single_chunk(documents[manifest.digest]), lease, labels)
         if not owner:  # every host may read an image's layers, also one that came as project files first
             for digest, files in (await self.held(layer.digest for layer in manifest.layers)).items():
                 if files:
@@ -365,7 +365,7 @@ async def _fetch_document(digest: str, fetch: Fetch) -> bytes:
     return data
 
 
-async def _twice(take_layer: Callable[[], Awaitable[None]]) -> None:
+async def _retry_once(take_layer: Callable[[], Awaitable[None]]) -> None:
     try:
         await take_layer()
     except InvalidImage as error:  # it may have been damaged on its way
@@ -377,7 +377,7 @@ def _config_of(image: ArchiveImage) -> ImageConfig:
     return image_model.parse_config(image.documents[image.manifest.config.digest])
 
 
-def _loaded(name: str, manifest: Manifest, config: ImageConfig) -> LoadedImage:
+def _loaded_image(name: str, manifest: Manifest, config: ImageConfig) -> LoadedImage:
     return LoadedImage(
         name,
         manifest.digest,

@@ -29,7 +29,7 @@ async def for_each(waiting: Iterator[T], at_once: int, do: Callable[[T], Awaitab
         raise failures[0]
 
 
-async def once(data: bytes) -> AsyncGenerator[bytes, None]:
+async def single_chunk(data: bytes) -> AsyncGenerator[bytes, None]:
     yield data
 
 

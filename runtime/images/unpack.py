@@ -67,7 +67,7 @@ class Unpacker:
                 await ready(layer)
             self.under_way[manifest.digest] = LayerProgress(number, len(chain), layer.size_bytes)
             try:
-                await self._once(lease, layer, diff_id, parent, name)
+                await self._unpack_once(lease, layer, diff_id, parent, name)
             finally:
                 self.under_way.pop(manifest.digest, None)
             parent = name
@@ -94,7 +94,7 @@ class Unpacker:
         except NotFound:
             return
 
-    async def _once(self, lease: str, layer: Blob, diff_id: str, parent: str, name: str) -> None:
+    async def _unpack_once(self, lease: str, layer: Blob, diff_id: str, parent: str, name: str) -> None:
         lock = self._locks.setdefault(name, trio.Lock())
         try:
             async with lock:

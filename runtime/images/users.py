@@ -33,7 +33,7 @@ def resolve(text: str, passwd: str, group: str) -> ProcessUser:
     entry = next((user for user in users if user[0] == user_text), None)
     if entry is None and user_text.isdigit():
         entry = next((user for user in users if user[1] == int(user_text)), None)
-        uid = _checked(int(user_text), text)
+        uid = _check_id(int(user_text), text)
     elif entry is None:
         raise InvalidRequest(f"user {text!r}: the image's /etc/passwd has no user {user_text!r}")
     else:
@@ -44,7 +44,7 @@ def resolve(text: str, passwd: str, group: str) -> ProcessUser:
         if found is None:
             if not group_text.isdigit():
                 raise InvalidRequest(f"user {text!r}: the image's /etc/group has no group {group_text!r}")
-            found = _checked(int(group_text), text)
+            found = _check_id(int(group_text), text)
         return ProcessUser(uid, found, (found,), home)
     gid = entry[2] if entry else 0
     supplementary = {row[1] for row in groups if entry is not None and entry[0] in row[2]}
@@ -58,7 +58,7 @@ def with_groups(user: ProcessUser, wanted: Iterable[str], group: str) -> Process
     for text in wanted:
         if text not in known and not text.isdigit():
             raise InvalidRequest(f"group_add {text!r}: the image's /etc/group has no such group")
-        found.add(known[text] if text in known else _checked(int(text), text))
+        found.add(known[text] if text in known else _check_id(int(text), text))
     return dataclasses.replace(user, additional_gids=tuple(sorted(found)))
 
 
@@ -67,7 +67,7 @@ def _rows(content: str, fields_min: int) -> list[list[str]]:
     return [row for row in rows if len(row) >= fields_min]
 
 
-def _checked(number: int, text: str) -> int:
+def _check_id(number: int, text: str) -> int:
     if number > ID_MAX:
         raise InvalidRequest(f"user {text!r}: {number} is above {ID_MAX}")
     return number

@@ -39,16 +39,16 @@ class ForwardJoiner:
         if len(self._held) > HELD_BYTES_MAX:
             whole = whole + self._held
             self._held = b""
-        return joined(whole)
+        return join_split_lines(whole)
 
     def rest(self) -> bytes:
         held = self._held
         self._held = b""
-        return joined(held)
+        return join_split_lines(held)
 
 
 def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterator[Block]:
-    """Yields blocks for `joined`, newest first.
+    """Yields blocks for `join_split_lines`, newest first.
 
     A line counts as two if more than a block of the other stream separates its parts.
     """
@@ -68,7 +68,7 @@ def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterat
         yield held
 
 
-def joined(records: bytes) -> bytes:
+def join_split_lines(records: bytes) -> bytes:
     """Joins split lines, so that each line is one record."""
     if not may_have_parts(records):
         return records

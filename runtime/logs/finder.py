@@ -113,7 +113,7 @@ def finder_of(search: LogSearch, *, follow: bool) -> Finder:
 
 @functools.lru_cache(maxsize=FINDERS_KEPT)
 def _finder_of(search: bytes, follow: bool) -> Finder:
-    return Finder(log_search.checked(LogSearch.FromString(search), follow=follow))
+    return Finder(log_search.compile_search(LogSearch.FromString(search), follow=follow))
 
 
 def _relaxed(tokens: Sequence[str], beginning: str) -> str:

@@ -77,7 +77,7 @@ class Intake:
         """
         if self._file < 0:
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._say(end)
+        self._write_header(end)
         taken = os.splice(fifo, self._file, TAKE_BYTES_MAX, offset_dst=self._size, flags=os.SPLICE_F_NONBLOCK)
         data = os.pread(self._file, taken, self._size)
         self._size += taken
@@ -88,7 +88,7 @@ class Intake:
         if self._file < 0:
             return
         self._start = self._size - len(rest)
-        self._say(end)
+        self._write_header(end)
         if self._start < SHORTEN_BYTES:
             return
         if rest:
@@ -105,7 +105,7 @@ class Intake:
                 with contextlib.suppress(OSError):
                     self._path.unlink()
 
-    def _say(self, end: Position) -> None:
+    def _write_header(self, end: Position) -> None:
         os.pwrite(self._file, _HEAD.pack(_MAGIC, end.number, end.offset_bytes, self._start), 0)
 
     def _rewrite(self, rest: bytes, end: Position) -> None:

@@ -25,7 +25,7 @@ from runtime.logs.choice import ALL, LogChoice
 from runtime.logs.intake import TAKE_BYTES_MAX, path_of
 from runtime.logs.lines import LogLines
 from runtime.logs.live import STREAMS, LiveLog, Output
-from runtime.logs.policy import LogPolicy, usual
+from runtime.logs.policy import LogPolicy, default_policy
 from runtime.logs.read_pace import ReadPace
 from runtime.logs.rounds import Rounds
 from runtime.logs.shipping import LogShipping, Shipment
@@ -124,7 +124,7 @@ class TaskLogs:
     def ship(self, request: ContainerRequest) -> None:
         """Starts sending an attached container's log to the receiver in its spec, if any. Raises OSError."""
         task_id = log_ids.task_of(request.id)
-        if (receiver := log_receiver.of(request, task_id, socket.gethostname())) is not None:
+        if (receiver := log_receiver.from_request(request, task_id, socket.gethostname())) is not None:
             log_receiver.keep(self.folder(task_id), receiver)
             self.shipping.look(task_id, self.folder(task_id))
 
@@ -134,7 +134,7 @@ class TaskLogs:
 
     def is_sending(self, task_id: str) -> bool:
         """Returns whether the log may have lines that its receiver has not taken yet."""
-        return log_receiver.kept(self.folder(task_id)) is not None
+        return log_receiver.load_saved(self.folder(task_id)) is not None
 
     def recover(self, task_id: str, policy: LogPolicy | None = None) -> None:
         """Collects, once, the remaining output of a task that exited before this daemon saw it.
@@ -152,7 +152,7 @@ class TaskLogs:
 
     def _open(self, task_id: str, made: Sequence[str], policy: LogPolicy | None, *, writers: bool) -> None:
         """Creates the FIFOs for the streams in `made`, and starts reading all that exist."""
-        policy = policy or usual(self._settings)
+        policy = policy or default_policy(self._settings)
         readers: dict[str, fifo.FifoReader] = {}
         base = self._settings.run_folder / "io" / task_id
         try:
@@ -294,7 +294,7 @@ class TaskLogs:
             if waits and live.taps:
                 await reader.wait()
             elif waits and (last := await self._rounds.watch(live, stream, lambda: self._grown(task_id, live))):
-                await _tell(live, stream, last)
+                await _send_to_taps(live, stream, last)
             data = await self._take(task_id, live, stream)
             if data == b"" or (data is None and first and not live.writers):  # held open but not written to
                 return
@@ -302,7 +302,7 @@ class TaskLogs:
             waits = data is None or (live.writers and len(data) < TAKE_BYTES_MAX)
             first = False
             if data:
-                await _tell(live, stream, data)
+                await _send_to_taps(live, stream, data)
 
     async def _take(self, task_id: str, live: LiveLog, stream: str) -> bytes | None:
         """Logs and returns the FIFO's next data. Returns b"" at EOF, and None if the FIFO is empty."""
@@ -358,7 +358,7 @@ class TaskLogs:
             live.archiving = False
 
 
-async def _tell(live: LiveLog, stream: str, data: bytes) -> None:
+async def _send_to_taps(live: LiveLog, stream: str, data: bytes) -> None:
     """Sends data to the taps, dropping any that stall so that a dead client cannot block the task."""
     for output, (send, stall_s_max) in list(live.taps.items()):
         with trio.move_on_after(stall_s_max) as waiting:

@@ -28,7 +28,7 @@ class LogPolicy:
     bytes_per_s_max: int = 0  # per task; 0 means unlimited
 
 
-def usual(settings: RuntimeSettings) -> LogPolicy:
+def default_policy(settings: RuntimeSettings) -> LogPolicy:
     """Returns the host's default policy."""
     return LogPolicy(settings.log_size_bytes_max, settings.log_files_max)
 
@@ -36,7 +36,7 @@ def usual(settings: RuntimeSettings) -> LogPolicy:
 def policy_of(spec: objects_pb2.ContainerSpec, settings: RuntimeSettings) -> LogPolicy:
     """Returns the task's policy, with the host's defaults filled in."""
     requested = spec.logging
-    host = usual(settings)
+    host = default_policy(settings)
     return LogPolicy(
         requested.size_bytes_max or host.size_bytes_max,
         requested.files_max or host.files_max,
@@ -64,7 +64,7 @@ def labels(spec: objects_pb2.ContainerSpec, settings: RuntimeSettings) -> dict[s
 def from_labels(found: Mapping[str, str], settings: RuntimeSettings) -> LogPolicy:
     """Decodes the policy, falling back to the host's if the label is missing or invalid."""
     text = found.get(LABEL, "")
-    host = usual(settings)
+    host = default_policy(settings)
     if text == _NOTHING:
         return LogPolicy(host.size_bytes_max, host.files_max, kept=False)
     try:

@@ -43,7 +43,7 @@ class LogReader:
         self._folder = folder
         self._snapshot = snapshot = snapshot or Snapshot(folder)
         self._joiner = LineJoiner()
-        self._position = start or _beginning(folder, snapshot, choice)
+        self._position = start or _start_position(folder, snapshot, choice)
         self._end = None if follow else Position(max(snapshot.numbers, default=0), snapshot.size_bytes)
 
     def read(self) -> list[LogLine] | None:
@@ -84,7 +84,7 @@ def is_gap(folder: Path, before: Position, after: Position, has_read: bool) -> b
     return after.number > before.number + 1 or (has_read and after.number + 1 in log_files.numbers(folder))
 
 
-def _beginning(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
+def _start_position(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
     """Returns where to start reading, according to `tail_lines` or `since_unix_ms`."""
     present = snapshot.numbers
     if choice.tail_lines > 0 and (not choice.counts_all or choice.tail_lines <= LOOKED_AT_MAX):

@@ -46,7 +46,7 @@ class Receiver:
         return log_receivers.tag_of(self.options, self.words)
 
 
-def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
+def from_request(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     """Returns the receiver in a container's spec, or None if the log stays on the host."""
     settings = request.spec.logging
     driver = log_receivers.driver_name(settings.driver)
@@ -79,7 +79,7 @@ def keep(folder: Path, receiver: Receiver) -> None:
     temporary.replace(folder / _DESCRIPTION)
 
 
-def kept(folder: Path) -> Receiver | None:
+def load_saved(folder: Path) -> Receiver | None:
     """Loads the receiver. Returns None if there is none or everything has been sent."""
     try:
         found = json.loads((folder / _DESCRIPTION).read_bytes())

@@ -70,7 +70,7 @@ class Scan:
         for block in blocks.newest_first(self._folder, Snapshot(self._folder), self._choice.since_unix_ms):
             if self._selection.is_complete:
                 return
-            records = self._in_time(blocks.joined(block.records))
+            records = self._in_time(blocks.join_split_lines(block.records))
             self._note_time(block.records)
             yield self._selection.feed(records)
 
@@ -96,7 +96,7 @@ class Scan:
         beyond_lines = 0  # lines before the block of the oldest hit so far
         start = Position(0, 0)
         for block in blocks.newest_first(self._folder, snapshot, self._choice.since_unix_ms):
-            records = self._in_time(blocks.joined(block.records))
+            records = self._in_time(blocks.join_split_lines(block.records))
             found = len(self._selection.hits(records))
             is_needed = start == Position(0, 0) or (found and hits < self._choice.tail_lines)
             lacks_context = beyond_lines < self._finder.search.context_lines

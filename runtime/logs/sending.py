@@ -95,7 +95,7 @@ class _Datagrams:
 
     async def send(self, lines: Sequence[LogLine]) -> None:
         if self._socket is None:
-            self._socket = await self._connected()
+            self._socket = await self._connect()
         journald = self._receiver.driver == "journald"
         for line in lines:
             if journald:
@@ -114,7 +114,7 @@ class _Datagrams:
             self._socket.close()
             self._socket = None
 
-    async def _connected(self) -> trio.socket.SocketType:
+    async def _connect(self) -> trio.socket.SocketType:
         address = self._receiver.address
         family: int = socket.AF_UNIX
         target: object = address.path
@@ -161,14 +161,14 @@ class _Stream:
 
     async def _write(self, data: bytes) -> trio.abc.Stream:
         if self._stream is None:
-            self._stream = await self._connected()
+            self._stream = await self._connect()
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise OSError(f"the connection broke: {error.__cause__ or error}") from error
         return self._stream
 
-    async def _connected(self) -> trio.abc.Stream:
+    async def _connect(self) -> trio.abc.Stream:
         address = self._receiver.address
         if address.scheme == "unix":
             return await trio.open_unix_socket(address.path)

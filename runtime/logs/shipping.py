@@ -85,7 +85,7 @@ class LogShipping:
 
     def look(self, task_id: str, folder: Path) -> None:
         """Starts shipping a log if it has a receiver and is not being shipped already."""
-        if task_id in self._shipments or (receiver := log_receiver.kept(folder)) is None:
+        if task_id in self._shipments or (receiver := log_receiver.load_saved(folder)) is None:
             return
         shipment = Shipment(receiver)
         scope = trio.CancelScope()
@@ -156,15 +156,15 @@ class LogShipping:
                 shipment.failed(str(error) or f"no answer within {SEND_S_MAX:.0f} s")
                 if not reported and trio.current_time() - shipment.failing_since_s >= SAY_S:
                     reported = True
-                    self._say(task_id, f"{_name(shipment)} takes nothing: {shipment.error}; lines wait here")
+                    self._add_note(task_id, f"{_name(shipment)} takes nothing: {shipment.error}; lines wait here")
                 await trio.sleep(backoff.next())
             else:
                 if reported:
-                    self._say(task_id, f"{_name(shipment)} takes lines again")
+                    self._add_note(task_id, f"{_name(shipment)} takes lines again")
                 break
         shipment.worked()
 
-    def _say(self, task_id: str, message: str) -> None:
+    def _add_note(self, task_id: str, message: str) -> None:
         log.warning("log of task %s: %s", task_id, message)
         self._note(task_id, message)
 

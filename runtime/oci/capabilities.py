@@ -8,13 +8,13 @@ from runtime.errors import InvalidRequest
 from spec.values import KERNEL_CAPABILITIES
 
 
-def _named(*lines: str) -> tuple[str, ...]:
+def _capability_names(*lines: str) -> tuple[str, ...]:
     return tuple(f"CAP_{name}" for line in lines for name in line.split())
 
 
-ALL = _named(KERNEL_CAPABILITIES)
+ALL = _capability_names(KERNEL_CAPABILITIES)
 # Docker's default set.
-DEFAULT = _named(
+DEFAULT = _capability_names(
     "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP NET_BIND_SERVICE",
     "SYS_CHROOT KILL AUDIT_WRITE",
 )

@@ -46,7 +46,7 @@ def probe(folder: Path, user_namespace: int) -> None:
 
 def _map(tree: int, source: Path, user_namespace: int) -> None:
     attributes = _MountAttributes(attr_set=_MOUNT_ATTR_IDMAP, userns_fd=user_namespace)
-    trees.checked(
+    trees.check_result(
         trees.libc.syscall(
             ctypes.c_long(_SYS_MOUNT_SETATTR),
             ctypes.c_int(tree),

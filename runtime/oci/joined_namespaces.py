@@ -36,7 +36,7 @@ _SHM_OPTIONS = ["bind", "private", "rw", "nosuid", "noexec", "nodev"]
 
 
 @asynccontextmanager
-async def held(
+async def hold_namespaces(
     request: ContainerRequest, folder: Path, init_pid: Callable[[str], Awaitable[int]]
 ) -> AsyncIterator[Joined]:
     """Holds the namespaces open while the new container joins them.

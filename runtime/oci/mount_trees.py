@@ -35,12 +35,12 @@ def clone(source: Path, *, recursive: bool) -> int:
     result = libc.syscall(
         ctypes.c_long(_SYS_OPEN_TREE), ctypes.c_int(AT_FDCWD), os.fsencode(source), ctypes.c_uint(flags)
     )
-    return checked(result, source)
+    return check_result(result, source)
 
 
 def attach(tree: int, target: Path) -> None:
     """Mounts a tree from `clone` on the existing `target`. Raises OSError."""
-    checked(
+    check_result(
         libc.syscall(
             ctypes.c_long(_SYS_MOVE_MOUNT),
             ctypes.c_int(tree),
@@ -55,21 +55,21 @@ def attach(tree: int, target: Path) -> None:
 
 def enter_mount_namespace(descriptor: int) -> None:
     """Moves the calling thread into the namespace. The thread must not be reused. Raises OSError."""
-    checked(libc.unshare(ctypes.c_int(_CLONE_FS)), Path("/"))
-    checked(libc.setns(ctypes.c_int(descriptor), ctypes.c_int(_CLONE_NEWNS)), Path("/proc/PID/ns/mnt"))
+    check_result(libc.unshare(ctypes.c_int(_CLONE_FS)), Path("/"))
+    check_result(libc.setns(ctypes.c_int(descriptor), ctypes.c_int(_CLONE_NEWNS)), Path("/proc/PID/ns/mnt"))
 
 
 def bind(source: Path, target: Path) -> None:
     """Bind-mounts `source` on `target`. Raises OSError."""
-    checked(libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(_MS_BIND), None), target)
+    check_result(libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(_MS_BIND), None), target)
 
 
 def unmount(target: Path) -> None:
     """Detaches a mount, leaving copies elsewhere intact. Raises OSError."""
-    checked(libc.umount2(os.fsencode(target), ctypes.c_int(_MNT_DETACH)), target)
+    check_result(libc.umount2(os.fsencode(target), ctypes.c_int(_MNT_DETACH)), target)
 
 
-def checked(result: int, path: Path) -> int:
+def check_result(result: int, path: Path) -> int:
     """Returns a system call's result, or raises OSError from errno."""
     if result < 0:
         number = ctypes.get_errno()

@@ -44,13 +44,13 @@ def _profile(architecture: str, capabilities: frozenset[str]) -> dict[str, Any]:
         if capability in capabilities:
             names.update(more)
     rules: list[dict[str, Any]] = [{"names": sorted(names), "action": "SCMP_ACT_ALLOW"}]
-    rules += [_only(["personality"], 0, value, "SCMP_CMP_EQ") for value in PERSONALITIES]
-    rules.append(_only(["socket"], 0, AF_ALG, "SCMP_CMP_LT"))
-    rules += [_only(["socket"], 0, family, "SCMP_CMP_EQ") for family in FAMILIES_ABOVE_AF_ALG]
+    rules += [_allow_if(["personality"], 0, value, "SCMP_CMP_EQ") for value in PERSONALITIES]
+    rules.append(_allow_if(["socket"], 0, AF_ALG, "SCMP_CMP_LT"))
+    rules += [_allow_if(["socket"], 0, family, "SCMP_CMP_EQ") for family in FAMILIES_ABOVE_AF_ALG]
     if "CAP_SYS_ADMIN" in capabilities:
         rules.append({"names": ["clone"], "action": "SCMP_ACT_ALLOW"})
     else:
-        masked = _only(["clone"], 0, CLONE_NAMESPACE_FLAGS, "SCMP_CMP_MASKED_EQ")
+        masked = _allow_if(["clone"], 0, CLONE_NAMESPACE_FLAGS, "SCMP_CMP_MASKED_EQ")
         masked["args"][0]["valueTwo"] = 0
         rules.append(masked)
         # Its flags are behind a pointer that the filter cannot read; libc falls back to clone.
@@ -63,7 +63,7 @@ def _profile(architecture: str, capabilities: frozenset[str]) -> dict[str, Any]:
     }
 
 
-def _only(names: list[str], index: int, value: int, comparison: str) -> dict[str, Any]:
+def _allow_if(names: list[str], index: int, value: int, comparison: str) -> dict[str, Any]:
     argument = {"index": index, "value": value, "op": comparison}
     return {"names": names, "action": "SCMP_ACT_ALLOW", "args": [argument]}
 

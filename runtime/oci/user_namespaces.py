@@ -54,7 +54,7 @@ class UserNamespace:
         """Returns the namespace's descriptor. Blocks, and raises OSError or subprocess.SubprocessError."""
         with self._making:
             if self._descriptor is None:
-                self._descriptor = _made(self.first)
+                self._descriptor = _create_namespace(self.first)
             return self._descriptor
 
 
@@ -187,7 +187,7 @@ class Stage:
             linux["sysctl"][_PINGS] = f"0 {IDS - 1}"
         for mount in oci["mounts"]:
             if mount["type"] == "bind":
-                mount["options"] += _locked(mount["source"])
+                mount["options"] += _locked_flags(mount["source"])
 
     def remove(self) -> None:
         """Removes the staged mounts without affecting the container's copies. Blocks, and is idempotent."""
@@ -242,7 +242,7 @@ def _owner_of(namespace: Path) -> int:
         os.close(descriptor)
 
 
-def _locked(source: str) -> list[str]:
+def _locked_flags(source: str) -> list[str]:
     """Returns the mount's restrictions, which a user namespace cannot lift and must repeat (mount_namespaces(7))."""
     flags = os.statvfs(source).f_flag
     forbidden = {os.ST_NOSUID: "nosuid", os.ST_NODEV: "nodev", os.ST_NOEXEC: "noexec", os.ST_RDONLY: "ro"}
@@ -265,7 +265,7 @@ def _remove(folder: Path) -> None:
     folder.rmdir()
 
 
-def _made(first: int) -> int:
+def _create_namespace(first: int) -> int:
     def keep(process: Path) -> int:
         _map(process, first)
         return os.open(process / "ns/user", os.O_RDONLY | os.O_CLOEXEC)

@@ -231,7 +231,9 @@ class RegistryClient:
     ) -> httpx.Response:
         for attempt in itertools.count(1):
             try:
-                response = await self._followed(method, httpx.URL(f"{self.endpoint.base_url}{path}"), scope, headers)
+                response = await self._follow_redirects(
+                    method, httpx.URL(f"{self.endpoint.base_url}{path}"), scope, headers
+                )
             except httpx.TransportError as error:
                 if attempt >= tries_max(error):
                     raise self._unreachable(error) from error
@@ -250,7 +252,9 @@ class RegistryClient:
             await trio.sleep(wait_s)
         return response
 
-    async def _followed(self, method: str, url: httpx.URL, scope: str, headers: Mapping[str, str]) -> httpx.Response:
+    async def _follow_redirects(
+        self, method: str, url: httpx.URL, scope: str, headers: Mapping[str, str]
+    ) -> httpx.Response:
         """Follows redirects and returns the final response. Each host receives only its own credentials."""
         for hop in range(REDIRECTS_MAX + 1):
             permission = self._permission_for(url)

@@ -85,7 +85,7 @@ class Puller:
             # The mirrors that lack it are not asked again.
             left = tuple(sources[number:])
             return Resolved(name, resolved[0], resolved[1], resolved[2], left)
-        raise _joined(failures)
+        raise _combine_failures(failures)
 
     async def fetch(
         self,
@@ -107,7 +107,7 @@ class Puller:
 
         def read(digest: str) -> AsyncGenerator[bytes, None]:
             if digest in resolved.documents:
-                return _once(resolved.documents[digest])
+                return _single_chunk(resolved.documents[digest])
             return self._blob(resolved.sources, blobs[digest], on_progress)
 
         loaded = await images.import_blobs(
@@ -152,7 +152,7 @@ class Puller:
                 return
             except RuntimeFailure as error:
                 failures.append(error)
-        raise _joined(failures)
+        raise _combine_failures(failures)
 
     async def _client(self, source: Source) -> RegistryClient:
         known = self._clients.get(source.endpoint.name)
@@ -177,7 +177,7 @@ def _is_index(document: Document) -> bool:
     return kind in image_model.INDEX_TYPES or "manifests" in parsed
 
 
-def _joined(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
+def _combine_failures(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
     if not failures:
         return NotFound("no registry is known to ask")
     last = failures[-1]
@@ -187,5 +187,5 @@ def _joined(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
     return type(last)(f"{last} (before that: {before})")
 
 
-async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
+async def _single_chunk(data: bytes) -> AsyncGenerator[bytes, None]:
     yield data

@@ -55,17 +55,17 @@ class CheckedTable(Table):
         super().read(value, message, at)
 
     def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
-        return self._among(keys, _set_fields(message))
+        return self._keys_for_fields(keys, _set_fields(message))
 
-    def _among(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
+    def _keys_for_fields(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
         return [key for key in keys if self._by_key[key].target in fields]
 
     def check(self, message: Any, at: KeyPath, context: Any = None) -> None:
         fields = _set_fields(message)
-        if missing := [key for key in self._needs if not self._among((key,), fields)]:
+        if missing := [key for key in self._needs if not self._keys_for_fields((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
         for group in self._apart:
-            if len(given := self._among(group, fields)) > 1:
+            if len(given := self._keys_for_fields(group, fields)) > 1:
                 at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
         if self._rule is not None:
             self._rule(message, at)

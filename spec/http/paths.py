@@ -57,7 +57,7 @@ def normal_path(path: str) -> str:
     return re.sub("/+", "/", "/".join(["", *kept, *([""] if not segments or segments[-1] in (".", "..") else [])]))
 
 
-def normalized(routes: Sequence[Route]) -> list[Spelling]:
+def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that must be normalized, given all routes of a host name."""
     found = [*_jumps(routes), *_misspellings(routes), *_climbs_past_logins(routes)]
     open_site = _takes_every_path(routes) and not any(map(_may_refuse, routes))
@@ -72,7 +72,7 @@ def normalized(routes: Sequence[Route]) -> list[Spelling]:
     return list(dict.fromkeys(found))
 
 
-def refused(routes: Sequence[Route]) -> list[Spelling]:
+def refused_spellings(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that are rejected if they remain after normalization."""
     if len(routes) < 2 or not any(map(_guards, routes)):
         return [*(() if _takes_every_path(routes) else _jumps(routes)), *_climbs_past_logins(routes)]
@@ -83,10 +83,10 @@ def refused(routes: Sequence[Route]) -> list[Spelling]:
 
 def decided_as(routes: Sequence[Route], path: str) -> str | None:
     """Returns the path that is used for routing and forwarded, or None if the request is rejected."""
-    if not any(spelling.fits(path) for spelling in normalized(routes)):
+    if not any(spelling.fits(path) for spelling in spellings_to_normalize(routes)):
         return path
     path = normal_path(path)
-    return None if any(spelling.fits(path) for spelling in refused(routes)) else path
+    return None if any(spelling.fits(path) for spelling in refused_spellings(routes)) else path
 
 
 def _guards(route: Route) -> bool:

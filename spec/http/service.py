@@ -79,11 +79,11 @@ _BALANCES = {
 }
 
 
-def _shown(route: Route) -> str:
+def _format_route(route: Route) -> str:
     return f"{','.join(hosts_of(route))} {match_text(route)}"
 
 
-def _imported(*types: str) -> Custom:
+def _import_key_kind(*types: str) -> Custom:
     """Returns the kind for an import key, which cli/compose/routes must already have replaced with routes."""
     return Custom(
         lambda value, http, at: at.refuse("is only known in Compose files"), schema={"type": [*types, "object"]}
@@ -96,18 +96,21 @@ TABLE = CheckedTable(
     Field(
         "routes",
         "routes",
-        Parts(ROUTE, count_max=ROUTES_MAX, short="hosts", shown=_shown, what="routes"),
+        Parts(ROUTE, count_max=ROUTES_MAX, short="hosts", shown=_format_route, what="routes"),
         "Requests from outside",
         label="route",
     ),
     Field(
         "from_labels",
         "",
-        _imported("boolean", "string"),
+        _import_key_kind("boolean", "string"),
         "[Import routes](route-import.md) from Traefik or Caddy labels",
     ),
     Field(
-        "from_gateway", "", _imported("string"), "[Import routes](route-import.md) from a file of `HTTPRoute` objects"
+        "from_gateway",
+        "",
+        _import_key_kind("string"),
+        "[Import routes](route-import.md) from a file of `HTTPRoute` objects",
     ),
     Field("mesh", "mesh", _Mesh(MESH, short="allow"), "Join the [mesh](mesh.md)", needs_value=True),
     Field("balance", "balance", Choice(_BALANCES), "`round-robin` (default), `least-request`, `ring-hash` or `maglev`"),

@@ -75,7 +75,9 @@ def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
     if kind == "bind" and not mount.source:
         at.refuse("needs source, the path on the host")
         return None
-    _known(value, {"type", "source", "target", "read_only", "consistency", "volume", "bind", "tmpfs"}, {}, at)
+    _check_known_keys(
+        value, {"type", "source", "target", "read_only", "consistency", "volume", "bind", "tmpfs"}, {}, at
+    )
     options = entries(value.get(kind), at[kind])
     _OPTIONS[kind](options, mount, at[kind])
     for other in KINDS.keys() - {kind}:
@@ -85,7 +87,7 @@ def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
 
 
 def _volume_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
-    _known(options, {"nocopy", "subpath"}, {"labels": "put them below volumes at the top"}, at)
+    _check_known_keys(options, {"nocopy", "subpath"}, {"labels": "put them below volumes at the top"}, at)
     mount.no_copy = Flag().parse(options.get("nocopy") or False)
     if subpath := text_of(options.get("subpath")):
         mount.subpath = posixpath.normpath(subpath)
@@ -96,7 +98,7 @@ def _volume_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
 
 
 def _bind_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
-    _known(options, {"create_host_path", "selinux", "propagation", "recursive"}, {}, at)
+    _check_known_keys(options, {"create_host_path", "selinux", "propagation", "recursive"}, {}, at)
     mount.source = posixpath.normpath(mount.source)
     mount.create_host_path = Flag().parse(options.get("create_host_path") or False)
     if text_of(options.get("recursive")) in ("disabled", "writable"):
@@ -107,7 +109,7 @@ def _bind_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
 
 
 def _tmpfs_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
-    _known(options, {"size", "mode"}, {}, at)
+    _check_known_keys(options, {"size", "mode"}, {}, at)
     mount.source = ""
     try:
         if options.get("size"):
@@ -133,7 +135,7 @@ def _mode(value: Any, high: int) -> int:
 _OPTIONS = {"volume": _volume_options, "bind": _bind_options, "tmpfs": _tmpfs_options}
 
 
-def _known(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) -> None:
+def _check_known_keys(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) -> None:
     for key in options.keys() - known:
         if key == EXTENSION:
             at[key].warn("has no effect on a mount; it belongs to the volume, under the top-level `volumes`")

@@ -133,7 +133,7 @@ def file_system_of(storage: Storage) -> str:
     return BTRFS if storage.copies else XFS if storage.size_bytes >= IMAGE_BYTES_MIN[XFS] else EXT4
 
 
-def settled(storage: Storage) -> Storage:
+def with_explicit_file_system(storage: Storage) -> Storage:
     """Returns the settings to store, with the file system made explicit so that resizing cannot change it."""
     found = Storage(file_system=file_system_of(storage))
     found.MergeFrom(storage)

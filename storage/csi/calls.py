@@ -65,7 +65,7 @@ class Service:
             await trio.sleep(waits_s.pop(0))
         # Raise outside the handler, so that no traceback contains the unredacted error.
         secrets = [*getattr(request, "secrets", {}).values(), *(await read_secrets(self.secrets_file)).values()]
-        message = f"the CSI driver at {self.socket} failed {method} ({code.name}): {_without(secrets, details)}"
+        message = f"the CSI driver at {self.socket} failed {method} ({code.name}): {_redact(secrets, details)}"
         raise StorageFailure(message) if code in _UNDECIDED else Declined(message, code)
 
     async def do(self, request: Message) -> None:
@@ -104,7 +104,7 @@ async def read_secrets(path: str) -> dict[str, str]:
     raise StorageFailure(f'the CSI secrets in {path} must be TOML lines of the form key = "value"')
 
 
-def _without(secrets: Iterable[str], text: str) -> str:
+def _redact(secrets: Iterable[str], text: str) -> str:
     forms = {form for secret in secrets for form in (secret.strip(), json.dumps(secret)[1:-1]) if form}
     for form in sorted(forms, key=len, reverse=True):
         text = text.replace(form, "***")

@@ -30,7 +30,7 @@ class Plugins:
         found: dict[Endpoint, Plugin | str] = {}
 
         async def look(endpoint: Endpoint) -> None:
-            found[endpoint] = await self._look(endpoint)
+            found[endpoint] = await self._discover(endpoint)
 
         async with trio.open_nursery() as nursery:
             for endpoint in self._endpoints:
@@ -48,16 +48,16 @@ class Plugins:
         return [plugin.description for plugin in self._ready.values()], problems
 
     def driver(self, volume: Volume, folder: Path, mount_point: Path) -> Driver:
-        return Csi(volume, folder, mount_point, lambda: self._named(volume.storage.plugin))
+        return Csi(volume, folder, mount_point, lambda: self._ready_plugin(volume.storage.plugin))
 
-    async def _named(self, name: str) -> Plugin:
+    async def _ready_plugin(self, name: str) -> Plugin:
         if name not in self._ready:
             _, problems = await self.describe()
             if name not in self._ready:
                 raise StorageFailure("; ".join([f"this host has no working CSI driver {name}", *problems]))
         return self._ready[name]
 
-    async def _look(self, endpoint: Endpoint) -> Plugin | str:
+    async def _discover(self, endpoint: Endpoint) -> Plugin | str:
         """Returns the plugin or its problem. Repeats discovery only after a driver restart, as it may call a cloud."""
         with trio.move_on_after(ANSWER_S_MAX):
             try:

@@ -40,10 +40,10 @@ class Btrfs(Image):
 
     @property
     def mounts(self) -> Sequence[Path]:
-        return self._fresh, self.mount_point
+        return self._new_mount_point, self.mount_point
 
     @property
-    def _fresh(self) -> Path:
+    def _new_mount_point(self) -> Path:
         """Returns the mount point of the new image that receives a full stream.
 
         The old image must stay intact meanwhile, and has no room for both.
@@ -85,7 +85,7 @@ class Btrfs(Image):
         await run(["btrfs", "subvolume", "snapshot", self._subvolume(point), self.mount_point / _NEXT])
         if keeps_trash:
             present, following = (self.mount_point / name / trash.INNER for name in (_LIVE, _NEXT))
-            await trio.to_thread.run_sync(erase.superseded, following)
+            await trio.to_thread.run_sync(erase.remove_superseded, following)
             if present.exists():
                 await run(["cp", "--archive", "--reflink=auto", "--no-target-directory", present, following])
         if await (top / _LIVE).exists():
@@ -118,7 +118,7 @@ class Btrfs(Image):
         return ["btrfs", "-q", "send", *([f"-p{self._subvolume(parent)}"] if parent else []), self._subvolume(point)]
 
     async def receiver(self, parent: str) -> Command:
-        await unmount(self._fresh)
+        await unmount(self._new_mount_point)
         if parent:
             await trio.to_thread.run_sync(erase.scratch, self._incoming)
             await self._refuse_inner(_LIVE, "no other host has them")
@@ -127,14 +127,14 @@ class Btrfs(Image):
                 await self.grow(in_use=False)
         else:
             await self._format(self._incoming)
-            await self._attach(self._incoming, self._fresh)
-        return ["btrfs", "-q", "receive", "--chroot", self.mount_point if parent else self._fresh]
+            await self._attach(self._incoming, self._new_mount_point)
+        return ["btrfs", "-q", "receive", "--chroot", self.mount_point if parent else self._new_mount_point]
 
     async def received(self, point: str) -> None:
-        top = self._fresh if self._fresh.exists() else self.mount_point
+        top = self._new_mount_point if self._new_mount_point.exists() else self.mount_point
         await _commit(checked_source(top, point, "data").path)
         await _declare(top, point)
-        if top == self._fresh:
+        if top == self._new_mount_point:
             await self.unmount()
             await self._settle(self._incoming, self._image)
 

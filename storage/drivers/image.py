@@ -18,7 +18,7 @@ from spec.volumes.storage import BTRFS, EXT4, XFS, is_incremental
 from storage import erase, extents
 from storage.drivers.driver import Driver
 from storage.errors import InUse, StorageFailure
-from storage.image_files import IMAGE, INCOMING, detached, fill_holes, reserve
+from storage.image_files import IMAGE, INCOMING, fill_holes, lock_detached, reserve
 from storage.mounting import (
     Command,
     allow_discards,
@@ -114,7 +114,7 @@ class Image(Driver):
 
     async def keep_points(self, names: Collection[str]) -> None:
         for name in {*await self.points()} - {*names}:
-            await trio.to_thread.run_sync(erase.superseded, self._point(name))
+            await trio.to_thread.run_sync(erase.remove_superseded, self._point(name))
 
     def sender(self, point: str, parent: str) -> Command:
         source = self._point(point) if is_incremental(self.volume.storage) else self._image
@@ -122,7 +122,7 @@ class Image(Driver):
 
     async def receiver(self, parent: str) -> Command:
         for stale in (self._image, self._incoming):
-            await trio.to_thread.run_sync(erase.superseded, stale)
+            await trio.to_thread.run_sync(erase.remove_superseded, stale)
         size = str(self.volume.storage.size_bytes)
         return [*_EXTENTS, "receive", self._incoming, size, *([self._point(parent)] if parent else [])]
 
@@ -159,7 +159,7 @@ class Image(Driver):
 
     async def _wait_detached(self) -> None:
         def blocking() -> None:
-            with detached(self._image):
+            with lock_detached(self._image):
                 pass
 
         await trio.to_thread.run_sync(blocking)

@@ -69,7 +69,7 @@ class Local(Driver):
             for name in CONTENT:
                 fresh = self.folder / _RECEIVED / name
                 if fresh.exists() and not fresh.is_symlink():
-                    erase.superseded(self.folder / name)
+                    erase.remove_superseded(self.folder / name)
                     fresh.replace(self.folder / name)
             durable.sync(self.folder)
 

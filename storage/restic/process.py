@@ -73,7 +73,7 @@ class Outcome:
             return
         if len(self.ids) < ERRORS_MAX:
             self.ids.update(match.decode() for match in _ID.findall(line))
-        report = parsed(line)
+        report = parse_json_line(line)
         if report.get("message_type") == "error":
             self.errors_dropped = len(self.errors) >= ERRORS_MAX
             if not self.errors_dropped:
@@ -109,7 +109,7 @@ class Outcome:
         return ResticFailure(f"restic: {text}", locked, self.ids)
 
 
-def parsed(line: bytes) -> dict[str, Any]:
+def parse_json_line(line: bytes) -> dict[str, Any]:
     """Parses a line as a JSON object. Returns an empty dict for anything else."""
     with contextlib.suppress(ValueError):
         if isinstance(found := json.loads(line), dict):

@@ -23,7 +23,7 @@ from storage.birth_time import birth_time_ns
 from storage.errors import NoSpace
 from storage.restic import process, tags
 from storage.restic.holes import dig_holes
-from storage.restic.process import Feed, Outcome, ResticFailure, Write, by_lines, ignore, parsed
+from storage.restic.process import Feed, Outcome, ResticFailure, Write, by_lines, ignore, parse_json_line
 
 T = TypeVar("T")
 
@@ -77,7 +77,7 @@ class Repository:
             retrying.cancel()
 
         with trio.CancelScope() as retrying:
-            config = await _watched(
+            config = await _run_watched(
                 give_up, lambda: self._json("cat", "config", seconds_max=PROBE_S_MAX, outcome=outcome)
             )
             return str(config["id"])
@@ -107,7 +107,7 @@ class Repository:
         if not is_folder(self._access.repository):
             await self.identify()
         listed = await self._json("snapshots", f"--tag={tags.OURS}")
-        return tags.joined(map(tags.snapshot_of, listed or ()))
+        return tags.merge_dumps(map(tags.snapshot_of, listed or ()))
 
     async def stored_bytes(self, cluster_id: str, tenant: str) -> int:
         """Returns the compressed size of a tenant's snapshots, counting shared data once."""
@@ -176,7 +176,7 @@ class Repository:
 
         async def hear(line: bytes) -> None:
             nonlocal done
-            fields = parsed(line)
+            fields = parse_json_line(line)
             if fields.get("message_type") == "summary" and fields.get("snapshot_id"):
                 result.snapshot.CopyFrom(labels)
                 result.snapshot.id = fields["snapshot_id"]
@@ -216,7 +216,7 @@ class Repository:
 
         async def hear(line: bytes) -> None:
             nonlocal done_bytes
-            if report := parsed(line):
+            if report := parse_json_line(line):
                 tell(done_bytes := report.get("bytes_restored", 0), report.get("total_bytes", 0))
 
         await self.check_folder()
@@ -247,7 +247,7 @@ class Repository:
         """Calls `take` with the path and size of each regular file."""
 
         async def hear(line: bytes) -> None:
-            if (report := parsed(line)).get("type") == "file":
+            if (report := parse_json_line(line)).get("type") == "file":
                 take(report["path"], report.get("size", 0))
 
         await self._run(["ls", "--no-lock", "--json", snapshot_id], by_lines(hear))
@@ -290,7 +290,7 @@ class Repository:
             if pack_id not in await self.packs() or await self._is_corrupt(pack_id):
                 raise Outcome(said=[outcome.first], ids=outcome.ids).failure(self._access)
 
-        await _watched(stop_at_lost_packs, lambda: self._maintain(*arguments, outcome=outcome))
+        await _run_watched(stop_at_lost_packs, lambda: self._maintain(*arguments, outcome=outcome))
 
     async def packs(self) -> set[str]:
         """Returns the ids of the files that hold its data."""
@@ -369,7 +369,7 @@ class Repository:
                     if (failures := failures + 1 if progress() == before else 0) >= PROBE_FAILURES_MAX:
                         raise
 
-        return await _watched(probe, lambda: process.run(self._access, self._work, arguments, output, **more))
+        return await _run_watched(probe, lambda: process.run(self._access, self._work, arguments, output, **more))
 
     async def _json(self, *arguments: str, **more: Any) -> Any:
         """Runs a command and parses its JSON. It takes no lock, so it works after a power cut and on a full disk."""
@@ -403,7 +403,7 @@ class Repository:
             raise outcome.failure(self._access)
 
 
-async def _watched(watch: Callable[[], Awaitable[None]], work: Callable[[], Awaitable[T]]) -> T:
+async def _run_watched(watch: Callable[[], Awaitable[None]], work: Callable[[], Awaitable[T]]) -> T:
     """Returns the result of `work`, unless `watch` raises first."""
     try:
         async with trio.open_nursery() as nursery:

@@ -52,7 +52,7 @@ def snapshot_of(listed: Mapping[str, Any]) -> BackupSnapshot:
     return snapshot
 
 
-def joined(snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
+def merge_dumps(snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
     """Returns the backups, oldest first, merging each dump with its files. A dump that lacks them is incomplete."""
     found = sorted(snapshots, key=lambda snapshot: snapshot.unix_ms)
     files = {snapshot.link: snapshot for snapshot in found if snapshot.kind == FILES}

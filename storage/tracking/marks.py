@@ -14,7 +14,7 @@ from pathlib import Path
 
 from proto.process import durable
 from storage.errors import StorageFailure
-from storage.image_files import detached
+from storage.image_files import lock_detached
 from storage.tracking.blocks import Blocks
 
 # Ends the name of a point that is made and sent while the image is unmounted. Only such a point has the same content
@@ -63,7 +63,7 @@ def forget(folder: Path) -> None:
 @contextlib.contextmanager
 def editing(image: Path) -> Iterator[Marks]:
     """Yields the points of an unmounted image, and saves them if one was added or removed."""
-    with detached(image, shared=True) as file:
+    with lock_detached(image, shared=True) as file:
         marks = load(image.parent, file)
         before = {*marks}
         yield marks

@@ -16,7 +16,7 @@ from pathlib import Path
 from proto.process import durable
 from storage.errors import StorageFailure
 from storage.extents import CHUNK_BYTES, RANGE, data_ranges
-from storage.image_files import IMAGE, INCOMING, detached, reserve
+from storage.image_files import IMAGE, INCOMING, lock_detached, reserve
 from storage.tracking import marks, stream
 from storage.tracking.blocks import BLOCK_BYTES, Blocks
 
@@ -35,7 +35,7 @@ def receive(folder: Path, size_bytes: str, parent: str) -> None:
             reserve(incoming.fileno(), int(size_bytes))
             stream.apply(sys.stdin.buffer, incoming.fileno())
             return
-        with detached(folder / IMAGE) as image:
+        with lock_detached(folder / IMAGE) as image:
             points = marks.load(folder, image)
             if parent and points.since(parent):
                 marks.forget(folder)
@@ -80,12 +80,12 @@ def _differences(image: int, parts: Parts) -> Parts:
 
 def commit(folder: Path, point: str) -> None:
     if (folder / IMAGE).exists():
-        with detached(folder / IMAGE):
+        with lock_detached(folder / IMAGE):
             durable.replace(folder / INCOMING, folder / f"{point}{JOURNAL}")
             durable.rename(folder / IMAGE, folder / PATCHING)
         _patch(folder)
     else:
-        with detached(folder / INCOMING) as image:
+        with lock_detached(folder / INCOMING) as image:
             _publish(folder / INCOMING, image, point)
 
 
@@ -107,7 +107,7 @@ def _clear(folder: Path) -> None:
 def _patch(folder: Path) -> None:
     if not is_patching(folder):
         return
-    with detached(folder / PATCHING) as image:
+    with lock_detached(folder / PATCHING) as image:
         if (journal := next(folder.glob(f"*{JOURNAL}"), None)) is None:
             raise StorageFailure(f"its journal is missing from {folder}")
         with journal.open("rb", CHUNK_BYTES) as source:

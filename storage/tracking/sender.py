@@ -22,7 +22,7 @@ from pathlib import Path
 
 from storage.errors import StorageFailure
 from storage.extents import CHUNK_BYTES, RANGE, data_ranges
-from storage.image_files import detached
+from storage.image_files import lock_detached
 from storage.tracking import client, marks, stream
 from storage.tracking.blocks import Blocks, Span
 
@@ -176,7 +176,7 @@ def _send_mounted(reader: Reader, image: Path, mount_point: Path, point: str, pa
 
 
 def _send_unmounted(reader: Reader, image: Path, point: str, parent: str) -> None:
-    with detached(image, shared=True) as file:
+    with lock_detached(image, shared=True) as file:
         points = marks.load(image.parent, file)
         if points.since(point) and point.endswith(marks.FINAL):
             raise StorageFailure("it has changed since its last point")

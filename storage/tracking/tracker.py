@@ -43,16 +43,16 @@ class Mount:
         self._freezing = threading.Lock()
 
     def sync(self) -> None:
-        with self._opened() as top:
+        with self._open_mount() as top:
             durable.sync_file_system(Path(f"/proc/self/fd/{top}"))
 
     def thaw(self) -> None:
-        with self._opened() as top, contextlib.suppress(OSError):  # it is not frozen
+        with self._open_mount() as top, contextlib.suppress(OSError):  # it is not frozen
             fcntl.ioctl(top, FITHAW)
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        with self._freezing, self._opened() as top:
+        with self._freezing, self._open_mount() as top:
             fcntl.ioctl(top, FIFREEZE)
             try:
                 yield
@@ -61,7 +61,7 @@ class Mount:
                     fcntl.ioctl(top, FITHAW)
 
     @contextlib.contextmanager
-    def _opened(self) -> Iterator[int]:
+    def _open_mount(self) -> Iterator[int]:
         top = os.open(self._path, os.O_RDONLY)
         try:
             if os.fstat(top).st_dev != self._device_number:

@@ -11,7 +11,7 @@ from ruamel.yaml import YAML
 from cli.cloud_init import cloud_config, install_steps
 from cli.failure import CommandFailed
 from daemon.node.config.file import load
-from lab.debian_packages import unpacked
+from lab.debian_packages import unpack_packages
 
 ADDRESSES = ("lan", "[fd00::1]:7445", """exec:/opt/größe --tag "a: b" '#c\\d'""")
 PACKAGE = f"http://mirror.test/fairway.deb?a=1&b='$(x)'#sha256={'0' * 64}"
@@ -52,7 +52,9 @@ def test_a_package_that_cannot_be_trusted_is_refused(package: str) -> None:
     ids=["image", "package", "spoilt"],
 )
 def test_cloud_init_accepts_it(tmp_path: Path, text: str, valid: bool) -> None:
-    tree = unpacked("cloud-init", ["cloud-init", "libyaml-0-2", *(f"python3-{n}" for n in LIBRARIES.split())], False)
+    tree = unpack_packages(
+        "cloud-init", ["cloud-init", "libyaml-0-2", *(f"python3-{n}" for n in LIBRARIES.split())], False
+    )
     (tmp_path / "user-data").write_text(text, "utf-8")
     command = ["/usr/bin/python3", tree / "usr/bin/cloud-init", "schema", "--config-file", tmp_path / "user-data"]
     environment = {"PYTHONPATH": str(tree / "usr/lib/python3/dist-packages"), "PATH": "/usr/bin"}

@@ -69,7 +69,7 @@ def write(name: str, folder: Path) -> Path:
 
 def _python_root() -> RootFilesystem:
     packages = ["python3.11-minimal", *(f"python3-{name}" for name in LIBRARIES)]
-    root, tree = base_root(), debian_packages.unpacked("flask", packages)
+    root, tree = base_root(), debian_packages.unpack_packages("flask", packages)
     # Without compiled files, each start of a task takes seconds of CPU.
     compileall.compile_dir(tree / "usr/lib", quiet=2, invalidation_mode=PycInvalidationMode.UNCHECKED_HASH)
     add_files(root, tree, "usr/bin/python3.11", *(f"usr/lib/python3*/**/*.{end}" for end in ("py", "pyc", "so")))

@@ -5,11 +5,11 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from lab.debian_packages import unpacked
+from lab.debian_packages import unpack_packages
 
 
 def program(name: str) -> str:
-    return str(unpacked("prometheus", ["prometheus"], with_libraries=False) / "usr/bin" / name)
+    return str(unpack_packages("prometheus", ["prometheus"], with_libraries=False) / "usr/bin" / name)
 
 
 def promtool(*arguments: str | Path, text: str = "") -> str:

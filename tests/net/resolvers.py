@@ -71,7 +71,7 @@ def _addresses_of_nslookup(output: str) -> frozenset[str]:
 def _musl_program() -> Path:
     """A program with musl's resolver in it, from Debian's package and the compiler of this machine."""
     assert shutil.which("gcc"), "gcc is needed to build a program with musl's resolver: `./run setup` installs it"
-    tree = debian_packages.unpacked("musl", ["musl", "musl-dev"], with_libraries=False)
+    tree = debian_packages.unpack_packages("musl", ["musl", "musl-dev"], with_libraries=False)
     program = tree / "look-up"
     with (tree / "look-up.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from net.proxy.avoiding import avoiding
+from net.proxy.avoiding import avoid_silent_hosts
 from net.proxy.model import DesiredProxy
 from proto.objects_pb2 import Endpoint, Frontend
 
@@ -24,10 +24,10 @@ def test_a_wrong_suspicion_must_cost_no_session_and_no_request(own, sibling, is_
     services = [Frontend(service_id=name, app="shop", http=http) for name, http in (("web", own), ("api", sibling))]
     tasks = [Endpoint(service_id="web", node_id=node, address=f"at {node}", ready=True) for node in ("up", "silent")]
     desired = DesiredProxy(services, lambda _: None, {"web": tasks})
-    found = avoiding(desired, {"silent"})
+    found = avoid_silent_hosts(desired, {"silent"})
     assert [each.ready for each in found.endpoints["web"]] == [True, not is_left_out]
     assert found.abortable == ({"at silent"} if is_aborted else set())
-    assert tasks[1].ready and avoiding(desired, ()) is desired
+    assert tasks[1].ready and avoid_silent_hosts(desired, ()) is desired
 
 
 @pytest.mark.parametrize("lone_generation", [1, 2])
@@ -38,5 +38,5 @@ def test_each_version_of_a_canary_keeps_a_task(lone_generation):
         Endpoint(service_id="web", node_id=node, generation=generation, address=f"{node} {generation}", ready=True)
         for node, generation in places
     ]
-    found = avoiding(DesiredProxy([service], lambda _: None, {"web": tasks}), {"silent"})
+    found = avoid_silent_hosts(DesiredProxy([service], lambda _: None, {"web": tasks}), {"silent"})
     assert [each.ready for each in found.endpoints["web"]] == [True, False, True]

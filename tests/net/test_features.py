@@ -31,4 +31,4 @@ def test_sctp_is_loaded_or_could_be(
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(features, "PROTOCOLS", tmp_path / "protocols", raising=False)
     monkeypatch.setattr(socket, "socket", lambda *_: pytest.fail("a socket makes the kernel load the module"))
-    assert (features.SCTP not in features.lacking(True)) == found
+    assert (features.SCTP not in features.missing_optional_features(True)) == found

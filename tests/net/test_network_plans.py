@@ -17,7 +17,7 @@ from net.keyed import KeyedCollection
 from net.model import ENDPOINT_KEY, DesiredNetwork, Endpoint, Frontend, LocalTask, NetworkInfo, Port
 from net.netlink.routes import ROUTE_UNICAST, ROUTE_UNREACHABLE, Neighbour, pack_address
 from net.nftables.ruleset import TYPE_MARK, Data, ObservedRuleset, Ruleset, RulesetChange, SetShape, repair
-from net.overlay.plan import mtu_bytes, overlay_of, replacing
+from net.overlay.plan import mtu_bytes, overlay_of, plan_replacements
 from tests.net.world import CONFIG, ENDPOINTS, FRONTENDS, HOSTS, NETWORKS
 from tests.tiers import scaled
 from tests.work import counted
@@ -247,7 +247,7 @@ def test_what_is_replaced_under_its_key_is_not_removed_first() -> None:
         Neighbour(7, "10.1.1.1", "02:00:00:00:00:02"),
         Neighbour(7, "10.1.1.9", "02:00:00:00:00:03"),
     )
-    assert replacing({new}, {old, gone}) == ([gone], [new])
+    assert plan_replacements({new}, {old, gone}) == ([gone], [new])
 
 
 @pytest.mark.parametrize(

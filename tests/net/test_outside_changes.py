@@ -11,7 +11,7 @@ import pytest
 
 from net.netlink.pyroute2 import LinkEvents, encode, fibmsg, ifaddrmsg, ifinfmsg, ndmsg, rtmsg, rtnl
 from net.netlink.routes import PROTOCOL
-from net.outside_changes_plan import OwnDevices, concerns, may_concern
+from net.outside_changes_plan import OwnDevices, affects_own_objects, may_concern
 from tests.net.one_host import DESIRED
 from tests.net.world import HostProcess, succeeds, wait_until
 
@@ -45,7 +45,7 @@ def verdict(event: tuple[int, bytes], port: int) -> bool:
     if not may_concern(kind, data, 0, OURS):
         return False
     [message] = LinkEvents().parse(data)
-    return concerns(message, OURS)
+    return affects_own_objects(message, OURS)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from net.firewall.policy import Policies
 from net.model import Export, Frontend, Import, ImportedPort, NetworkInfo
 from net.policy import Peer, Policy, PolicyPort, PolicyRule, Selector
-from net.regions import admitted, may_call
+from net.regions import allowed_callers, may_call
 
 PORT, SHOP, BLUE = 5432, Selector("red", "shop"), Selector("blue")
 DB = Frontend("db", "db", "shop", "red", "", networks=("n",), export=Export((PORT,), ("us",)))
@@ -39,7 +39,7 @@ def policies(isolated=(), **directions):
     ],
 )
 def test_the_exporting_side_admits_by_its_ingress_rules(ingress, expected):
-    assert admitted(policies(ingress=ingress), {"n": NETWORK}, DB, "us", PORT) == expected
+    assert allowed_callers(policies(ingress=ingress), {"n": NETWORK}, DB, "us", PORT) == expected
 
 
 def test_nobody_is_admitted_beyond_the_export_or_by_default_to_what_is_closed():
@@ -51,7 +51,7 @@ def test_nobody_is_admitted_beyond_the_export_or_by_default_to_what_is_closed():
         (NETWORK, restricted, "us", PORT),
         (replace(NETWORK, closed=True), DB, "us", PORT),
     ):
-        assert not admitted(policies(), {"n": network}, target, region, port)
+        assert not allowed_callers(policies(), {"n": network}, target, region, port)
 
 
 @pytest.mark.parametrize(

@@ -105,7 +105,7 @@ def versions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Versions:
         (folder / name).mkdir(parents=True)
     (folder / "current").symlink_to(folder / "1.2.3-bb")
     monkeypatch.setattr(service, "last_started", lambda: service.Process(0, "", folder / "1.2.3-bb", []))
-    monkeypatch.setattr(upgrade_host, "booted", lambda: False)
+    monkeypatch.setattr(upgrade_host, "booted_with_systemd", lambda: False)
     return Versions(folder)
 
 

@@ -31,7 +31,8 @@ print(len(model.serving()))
 
 def run_emulated(*command: str | Path) -> subprocess.CompletedProcess[str]:
     emulator = (
-        debian_packages.unpacked("qemu", ["qemu-user-static"], with_libraries=False) / "usr/bin/qemu-x86_64-static"
+        debian_packages.unpack_packages("qemu", ["qemu-user-static"], with_libraries=False)
+        / "usr/bin/qemu-x86_64-static"
     )
     return subprocess.run(
         [emulator, "-cpu", "kvm64", *command], cwd=SOURCE, capture_output=True, text=True, timeout=100, check=False

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from proto.process.background_loops import BACK_OFF_S_MAX, STEADY_S, failing, keep_running
+from proto.process.background_loops import BACK_OFF_S_MAX, STEADY_S, failing_loops, keep_running
 
 
 def run(main) -> None:
@@ -31,12 +31,12 @@ def test_a_loop_that_keeps_failing_backs_off_is_known_and_recovers(caplog: pytes
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_running, "backups", loop)
             await trio.sleep(600)
-            ((name, seconds, words),) = failing()
+            ((name, seconds, words),) = failing_loops()
             assert (name, seconds) == ("backups", 600)
             assert words.startswith("ValueError in test_background_loops.py, line ") and "geheim" not in words
             broken = False
             await trio.sleep(BACK_OFF_S_MAX + STEADY_S)
-            assert not failing()
+            assert not failing_loops()
             nursery.cancel_scope.cancel()
 
     run(main)
@@ -47,7 +47,7 @@ def test_a_loop_that_keeps_failing_backs_off_is_known_and_recovers(caplog: pytes
 
 def test_rare_errors_are_each_logged_and_are_no_finding(caplog: pytest.LogCaptureFixture) -> None:
     async def loop() -> None:
-        assert not failing()
+        assert not failing_loops()
         await trio.sleep(STEADY_S + 1)
         raise OSError
 
@@ -68,6 +68,6 @@ def test_a_loop_that_returns_is_over() -> None:
 
     async def main() -> None:
         await keep_running("events", loop)
-        assert not errors and not failing() and trio.current_time() < STEADY_S
+        assert not errors and not failing_loops() and trio.current_time() < STEADY_S
 
     run(main)

@@ -28,7 +28,7 @@ def planned(http=None, **options):
     web = service("web", **(http or {}))
     desired = DesiredProxy([web, service("next")], lambda _: b"<p>closed")
     parts = Parts(desired, ProxySettings(Path("/nowhere"), Path("/nowhere"), 1, retry_body_bytes_max=123))
-    return routes.handling(parts, Entry(web, Route(**options), "1"))
+    return routes.route_handling(parts, Entry(web, Route(**options), "1"))
 
 
 def exactly(name, value):

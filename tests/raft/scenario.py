@@ -46,7 +46,7 @@ from raft.messages import Message
 from raft.requests import AddVoter, Follow, Propose, ReadBarrier, RemoveVoter, Request
 from raft.rules import ALL_RULES, Rules
 from raft.settings import RaftSettings
-from raft.simulation.disk import NOWHERE, Disk, PowerCut, form, formed, peers
+from raft.simulation.disk import NOWHERE, Disk, PowerCut, form, initial_database, peers
 from raft.snapshot import Outgoing, Snapshot
 from raft.transaction import TransactionBuilder
 
@@ -79,7 +79,7 @@ class Replay:
     """State while a scenario is replayed."""
 
     rules: Rules = ALL_RULES
-    disk: Disk = field(default_factory=lambda: Disk(formed(0)))
+    disk: Disk = field(default_factory=lambda: Disk(initial_database(0)))
     settings: RaftSettings = field(default_factory=lambda: RaftSettings(NOWHERE, "a", "", 1))
     now: float = 100.0
     driver: Driver | None = None
@@ -98,7 +98,7 @@ class Replay:
                 self.settings = replace(self.settings, node_id=name)
                 self.members = tuple(members)
                 with_log = sqlite3.connect(":memory:", isolation_level=None)
-                with_log.deserialize(formed(0))
+                with_log.deserialize(initial_database(0))
                 form(with_log, len(members), name)
                 self.disk = Disk(with_log.serialize())
             case ["build", "level", known]:

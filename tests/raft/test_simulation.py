@@ -25,7 +25,7 @@ from raft.simulation.member import SimulatedMember
 from raft.simulation.plan import CLASSES, REAL_FILE_EVERY, Fault, NetworkConditions, Plan, plan_of, positions_of
 from raft.simulation.run import run
 from raft.simulation.shrink import shrink
-from raft.simulation.tally import NAMES, missing
+from raft.simulation.tally import NAMES, missing_events
 from raft.transaction import TransactionBuilder
 
 FRESH_SEEDS = 64
@@ -84,7 +84,7 @@ def test_every_fault_really_happens(counts: Counter[str]) -> None:
         pytest.skip("the fresh seeds did not run")
     assert set(counts) <= NAMES
     # These are seldom: one seed in REAL_FILE_EVERY has files, and a write is short.
-    assert set(missing(counts)) <= {name for name in NAMES if name.startswith("power cuts")}
+    assert set(missing_events(counts)) <= {name for name in NAMES if name.startswith("power cuts")}
 
 
 def test_several_processes_give_the_results_of_one_in_order() -> None:

@@ -16,7 +16,7 @@ from proto import objects_pb2 as objects
 from raft.database import open_database
 from raft.driver import Driver
 from raft.entry import transaction_command
-from raft.link import Frames, Line, secured
+from raft.link import Frames, Line, tls_handshake
 from raft.messages import Append, AppendReply, Message, Vote, VoteRequest
 from raft.requests import AddVoter, Propose
 from raft.settings import Peer, RaftSettings
@@ -206,7 +206,7 @@ async def _secure_after_reset(folder: Path) -> None:
     descriptor, stream = own.fileno(), trio.SocketStream(trio.socket.from_stdlib_socket(own))
     context = Authority(folder).tls("a").client_context()
     with pytest.raises(ConnectionResetError) as failure:
-        await secured(stream, context, RaftSettings(folder, "a", "127.0.0.1", 1), server_side=False)
+        await tls_handshake(stream, context, RaftSettings(folder, "a", "127.0.0.1", 1), server_side=False)
     assert not Path(f"/proc/self/fd/{descriptor}").exists(), failure
 
 
@@ -224,7 +224,7 @@ def test_what_the_kernel_does_not_take_at_once_arrives_later_whole_and_in_order(
         async def secure(name: str, stream: trio.SocketStream, server_side: bool) -> None:
             tls = authority.tls(name)
             context = tls.server_context() if server_side else tls.client_context()
-            lines[name] = await secured(stream, context, settings, server_side)
+            lines[name] = await tls_handshake(stream, context, settings, server_side)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(secure, "a", left, True)

@@ -315,7 +315,7 @@ def test_all_edits_reach_the_container_and_those_of_a_file_once() -> None:
     )
     names = ["example.com/thing=a", "example.com/thing=b"]
     oci = _oci()
-    cdi_edits.apply(oci, cdi_edits.filled(registry.edits_of(names, [])))
+    cdi_edits.apply(oci, cdi_edits.with_host_devices(registry.edits_of(names, [])))
     assert oci["process"]["env"] == ["PATH=/bin", "A=2", "B=x=y"]
     assert oci["process"]["user"]["additionalGids"] == [5, 44]
     assert oci["hooks"] == {"createContainer": [{"path": "/bin/hook", "args": ["hook", "a"], "timeout": 3}]}
@@ -344,8 +344,8 @@ def test_a_device_that_is_gone_is_named() -> None:
     absent, no_device, good = found.devices
     assert [missing_device_file(each) is None for each in (absent, no_device, good)] == [False, False, True]
     with pytest.raises(InvalidRequest, match="/dev/no-such-device is not there any more"):
-        cdi_edits.filled(absent.edits)
+        cdi_edits.with_host_devices(absent.edits)
     with pytest.raises(InvalidRequest, match="/etc/passwd is not the device file"):
-        cdi_edits.filled(no_device.edits)
+        cdi_edits.with_host_devices(no_device.edits)
     with pytest.raises(InvalidRequest, match=r"example.com/thing=z is not there any more: .* /etc/cdi has it"):
         CdiRegistry().edits_of(["example.com/thing=z"], [Path("/etc/cdi")])

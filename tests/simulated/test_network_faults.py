@@ -63,7 +63,9 @@ def _has_odd_policy(group: Any, _families: object) -> bool:
 
 INJECTIONS = {
     "route": Injection("proxy", routes, "filters_of", lambda _, e, *__: (e.service.app, e.label) == ("odd", "1"), 13),
-    "mesh": Injection("proxy", mesh, "_incoming", lambda *a: a[2].app == "odd" and not a[2].http.mesh.restricted, 10),
+    "mesh": Injection(
+        "proxy", mesh, "_incoming_host", lambda *a: a[2].app == "odd" and not a[2].http.mesh.restricted, 10
+    ),
     "balancing": Injection("firewall", rules, "service_rules", lambda service, *_: service.app == "odd", 3),
     "policy": Injection("firewall", policy_sets, "nft_chains", _has_odd_policy, 8),
     "view": Injection("firewall", safe_values, "frontend_value", lambda service: service.app == "odd", 3),

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cli.commands.volumes.data import _written
+from cli.commands.volumes.data import _open_destination
 from lab import disk as disks
 from proto.objects_pb2 import Mount, Volume
 from proto.process import durable
@@ -158,9 +158,9 @@ def test_a_moved_volume(disk, tmp_path):
 
 def test_an_export_replaces_an_older_file_only_when_it_is_complete(disk):
     path = disk.path / "export.tar"
-    with _written(str(path)) as file:
+    with _open_destination(str(path)) as file:
         file.write(b"monday")
-    with pytest.raises(ConnectionError), _written(str(path)) as file:
+    with pytest.raises(ConnectionError), _open_destination(str(path)) as file:
         file.write(b"tues")
         raise ConnectionError
     disk.cut()

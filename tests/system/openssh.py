@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from lab.debian_packages import library_folders, unpacked
+from lab.debian_packages import library_folders, unpack_packages
 from tests.system.cluster import ROOT, Cluster
 
 PACKAGES = ("openssh-server", "openssh-client", "libwrap0", "libnsl2", "libtirpc3", "sudo")
@@ -129,7 +129,7 @@ def runtime_folder(ssh: Path | str) -> Iterator[Path]:
 
 
 def ssh_tree() -> Path:
-    return unpacked("ssh", PACKAGES, with_libraries=False)
+    return unpack_packages("ssh", PACKAGES, with_libraries=False)
 
 
 @contextlib.contextmanager

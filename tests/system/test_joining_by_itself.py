@@ -11,7 +11,7 @@ import pytest
 
 from lab import formation
 from lab.cluster import Lab
-from lab.debian_packages import library_folders, unpacked
+from lab.debian_packages import library_folders, unpack_packages
 from tests.lab.lab_fixtures import wait_until
 from tests.system.conftest import make_lab
 
@@ -54,7 +54,7 @@ def nodes(lab: Lab, host: str = FIRST) -> list[dict[str, str]]:
 
 @contextlib.contextmanager
 def dns_server(lab: Lab, name: str, addresses: list[str]) -> Iterator[None]:
-    tree = unpacked("dnsmasq", ["dnsmasq-base"])
+    tree = unpack_packages("dnsmasq", ["dnsmasq-base"])
     libraries = ":".join(map(str, library_folders(tree)))
     options = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/test/"]
     records = [f"--host-record={name},{address}" for address in addresses]

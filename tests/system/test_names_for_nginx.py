@@ -45,7 +45,7 @@ while True:
 
 
 def nginx_image(folder: Path) -> Path:
-    root, tree = base_root(), debian_packages.unpacked("nginx", ["nginx", "zlib1g"])
+    root, tree = base_root(), debian_packages.unpack_packages("nginx", ["nginx", "zlib1g"])
     debian_packages.add_program(root, tree / "usr/sbin/nginx", "usr/bin/nginx", tree)
     root.add_text("etc/nginx/nginx.conf", CONFIGURATION)
     root.folders.update(dict.fromkeys(("run", "var/lib/nginx", "var/log/nginx"), 0o755))

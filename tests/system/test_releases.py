@@ -49,7 +49,7 @@ def guide_commands() -> dict[str, list[str]]:
 
 
 def base_image() -> bytes:
-    root, tree = base_root(), debian_packages.unpacked("django", PACKAGES)
+    root, tree = base_root(), debian_packages.unpack_packages("django", PACKAGES)
     # Debian compiles these when it installs them. Without that, each start of a task takes seconds of CPU.
     compileall.compile_dir(
         tree / "usr/lib", maxlevels=12, quiet=2, invalidation_mode=PycInvalidationMode.UNCHECKED_HASH

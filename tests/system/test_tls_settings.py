@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from lab.debian_packages import unpacked
+from lab.debian_packages import unpack_packages
 from tests.system.cluster import Cluster
 from tests.system.conftest import make_lab
 
@@ -60,7 +60,9 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def scan(host: Cluster, port: int) -> dict[str, str]:
     """The findings above "low"."""
-    tree = unpacked("testssl", ["testssl.sh", "bind9-host"], with_libraries=False)  # it wants `host`, and never runs it
+    tree = unpack_packages(
+        "testssl", ["testssl.sh", "bind9-host"], with_libraries=False
+    )  # it wants `host`, and never runs it
     name, report = PORTS[port], host.folder / f"{port}.json"
     command = [str(tree / "usr/bin/testssl"), "--quiet", "--color", "0", "--warnings", "off", "--jsonfile", str(report)]
     command += ["--nodns", "none", "--ip", host.lab.address("host-1"), "--add-ca", str(host.folder / f"{name}.pem")]

@@ -13,7 +13,7 @@ PROGRAMS = "/usr/lib/postgresql/15/bin"
 
 
 def postgres_root() -> RootFilesystem:
-    tree = debian_packages.unpacked("postgresql", ["postgresql-15", "postgresql-client-15", "tzdata"])
+    tree = debian_packages.unpack_packages("postgresql", ["postgresql-15", "postgresql-client-15", "tzdata"])
     root = base_root()
     libraries = (
         f"usr/lib/postgresql/15/lib/{name}.so" for name in ("amcheck", "dict_snowball", "libpqwalreceiver", "plpgsql")

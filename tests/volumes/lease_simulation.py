@@ -57,7 +57,7 @@ class Host:
         return self.world.history[self.seen]
 
     def start_daemon(self) -> None:
-        saved = json.loads(json.dumps({name: holds._written(each) for name, each in self.holds.items()}))
+        saved = json.loads(json.dumps({name: holds._serialise_hold(each) for name, each in self.holds.items()}))
         self.holds = {name: holds._read(each) for name, each in saved.items()}
         self.plan: LeasePlan | None = LeasePlan(self.holds, self.now_s())
         self.promises = Promises(self.now_s())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from lab import debian_packages
-from lab.conda_programs import packaged
+from lab.conda_programs import fetch_program
 from lab.images import ARCHITECTURE, base_root
 from lab.oci_archive import ImageSettings, RootFilesystem, archive
 from tests.system.cluster import Cluster
@@ -68,7 +68,7 @@ def postgres() -> RootFilesystem:
 
 def mariadb() -> RootFilesystem:
     packages = ["mariadb-server", "mariadb-server-core", "mariadb-client", "mariadb-client-core"]
-    tree, root = debian_packages.unpacked("mariadb", packages), base_root()
+    tree, root = debian_packages.unpack_packages("mariadb", packages), base_root()
     programs = ("mariadb", "mariadb-dump", "mariadb-install-db", "my_print_defaults")
     add_files(
         root, tree, *(f"usr/bin/{each}" for each in programs), "usr/share/mysql/*.sql", "usr/share/mysql/english/*"
@@ -81,7 +81,7 @@ def mariadb() -> RootFilesystem:
 
 
 def valkey() -> RootFilesystem:
-    root, folder = base_root(), packaged("valkey-server").parents[1]
+    root, folder = base_root(), fetch_program("valkey-server").parents[1]
     for name in ("valkey-server", "valkey-cli"):
         debian_packages.add_program(root, folder / "bin" / name, f"usr/bin/{name}", folder)
     return root
@@ -89,13 +89,16 @@ def valkey() -> RootFilesystem:
 
 def sqlite() -> RootFilesystem:
     root = base_root()
-    add_files(root, debian_packages.unpacked("sqlite", ["sqlite3"]), "usr/bin/sqlite3")
+    add_files(root, debian_packages.unpack_packages("sqlite", ["sqlite3"]), "usr/bin/sqlite3")
     return root
 
 
 def redis() -> RootFilesystem:
     """Returns Redis with a module, which only its entrypoint names."""
-    root, tree = base_root(), debian_packages.unpacked("redis", ["redis-server", "redis-tools", "redis-redisearch"])
+    root, tree = (
+        base_root(),
+        debian_packages.unpack_packages("redis", ["redis-server", "redis-tools", "redis-redisearch"]),
+    )
     add_files(root, tree, "usr/bin/redis-server", "usr/bin/redis-cli", "usr/lib/redis/modules/*")
     root.add_text("entrypoint", 'exec redis-server --dir /data "$@" --loadmodule /usr/lib/redis/modules/*.so NOGC')
     return root
@@ -118,7 +121,7 @@ def load_postgres(cluster: Cluster, version: int) -> None:
 def _postgres_17() -> RootFilesystem:
     extensions = (f"postgresql-17-{each}" for each in ("postgis-3", "postgis-3-scripts", "pgvector", "timescaledb"))
     packages = ["postgresql-17", "postgresql-client-17", "tzdata", "zlib1g", *extensions]
-    root, tree = base_root(), debian_packages.unpacked("postgresql", packages, suite="trixie")
+    root, tree = base_root(), debian_packages.unpack_packages("postgresql", packages, suite="trixie")
     libraries = (f"lib/{each}.so" for each in ("dict_snowball", "plpgsql", "postgis-3", "vector", "timescaledb*"))
     add_files(
         root, tree, *(f"usr/lib/postgresql/17/{each}" for each in ("bin/*", *libraries)), "usr/share/zoneinfo/UTC"
@@ -131,7 +134,7 @@ def _postgres_17() -> RootFilesystem:
 
 def _postgres_18() -> RootFilesystem:
     """Returns conda-forge's build, which looks for its files where it was installed."""
-    root, folder = base_root(), packaged("postgres", "postgresql=18").parents[1]
+    root, folder = base_root(), fetch_program("postgres", "postgresql=18").parents[1]
     programs = ("postgres", "initdb", "psql", "vacuumdb", "pg_ctl", "pg_dump", "pg_dumpall", "pg_isready")
     for path in (*(f"bin/{each}" for each in programs), "lib/plpgsql.so", "lib/dict_snowball.so"):
         debian_packages.add_program(root, folder / path, str(folder / path), folder)

@@ -104,7 +104,7 @@ def ls(options: argparse.Namespace) -> int:
         account for account in reply.accounts if not tenant or any(grant.tenant == tenant for grant in account.grants)
     ]
     if options.output == "json" and not options.quiet:
-        output.print_json([_plain(account, now) for account in accounts])
+        output.print_json([_to_json(account, now) for account in accounts])
         return EXIT_OK
     return output.print_list(
         options,
@@ -117,7 +117,7 @@ def ls(options: argparse.Namespace) -> int:
             state_of(account, now).value,
             _time_left(account, now),
             humanize.age(account.meta.created_unix_ms, now),
-            ", ".join(map(_brief, account.grants)) or "-",
+            ", ".join(map(_format_grant, account.grants)) or "-",
         ),
     )
 
@@ -139,7 +139,7 @@ def show(options: argparse.Namespace) -> int:
         "Revoked": _minute(account.revoked_unix_ms, ""),
     }
     text = details_text((row for row in facts.items() if row[1]), 11) + "\n"
-    return output.print_result(options, _plain(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
+    return output.print_result(options, _to_json(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
 
 
 def revoke(options: argparse.Namespace) -> int:
@@ -158,11 +158,11 @@ def _revoke(options: argparse.Namespace, done: str, *, remove: bool) -> int:
     return output.print_result(options, reply.account, f"{done} {reply.account.meta.name}.")
 
 
-def _plain(account: Account, now_unix_ms: int) -> dict[str, Any]:
+def _to_json(account: Account, now_unix_ms: int) -> dict[str, Any]:
     return {"name": account.meta.name, "state": state_of(account, now_unix_ms).value, **output.plain(account)}
 
 
-def _brief(grant: Grant) -> str:
+def _format_grant(grant: Grant) -> str:
     where = f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
     return role_name(grant.role) + where + " (limited)" * bool(limits_text(grant))
 

@@ -21,12 +21,12 @@ NAME_CHARACTERS_MAX = 63
 
 def grant(options: argparse.Namespace) -> int:
     request = ChangeGrantRequest(name=account_name(options.name), grant=grant_of(options))
-    return _changed(options, connect(options).ask(f"grant a role to {request.name}").ChangeGrant(request))
+    return _print_grants(options, connect(options).ask(f"grant a role to {request.name}").ChangeGrant(request))
 
 
 def ungrant(options: argparse.Namespace) -> int:
     request = ChangeGrantRequest(name=account_name(options.name), grant=_without_limits(options), remove=True)
-    return _changed(options, connect(options).ask(f"take a grant from {request.name}").ChangeGrant(request))
+    return _print_grants(options, connect(options).ask(f"take a grant from {request.name}").ChangeGrant(request))
 
 
 def account_name(text: str) -> str:
@@ -87,7 +87,7 @@ def grants_table(grants: Sequence[Grant]) -> str:
     return "\n".join(output.table(("ROLE", "TENANT", "APP", "USES", "LIMITS"), rows)) if rows else "No grants."
 
 
-def _changed(options: argparse.Namespace, reply: AccountReply) -> int:
+def _print_grants(options: argparse.Namespace, reply: AccountReply) -> int:
     for warning in reply.warnings:
         output.warn(warning)
     return output.print_result(options, reply.account, grants_table(reply.account.grants))

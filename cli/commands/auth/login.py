@@ -55,7 +55,7 @@ def login(options: argparse.Namespace) -> int:
 
 def logout(options: argparse.Namespace) -> int:
     known = contexts.read(contexts.folder_of(os.environ))
-    name = _chosen(options, known)
+    name = _context_name(options, known)
     stored = sessions.stored_login(known, known.find(name).name) if name else None
     if stored is None:
         problem = f"context {name} is not a login; `fairway context rm` removes it" if name else "you are not logged in"
@@ -69,7 +69,7 @@ def logout(options: argparse.Namespace) -> int:
     return output.print_result(options, {"context": name}, f"Logged out, and removed the context {name}.")
 
 
-def _chosen(options: argparse.Namespace, known: contexts.Contexts) -> str:
+def _context_name(options: argparse.Namespace, known: contexts.Contexts) -> str:
     return options.context or os.environ.get("FAIRWAY_CONTEXT") or known.current
 
 
@@ -79,7 +79,7 @@ def _link(options: argparse.Namespace, known: contexts.Contexts) -> tuple[Ticket
         return parse_link(_LOG_IN, "".join(options.link)), options.context or ""
     if not options.context and (given := os.environ.get("FAIRWAY_LOGIN")):
         return with_addresses_of(os.environ, parse_link("FAIRWAY_LOGIN", given)), ""
-    name = _chosen(options, known)
+    name = _context_name(options, known)
     if name not in known.known or (stored := sessions.stored_login(known, name)) is None:
         problem = "give the link that an admin gets from `fairway auth provider show`"
         raise CommandFailed(_LOG_IN, problem, EXIT_USAGE)

@@ -87,7 +87,7 @@ def _read(name: str, path: str | None) -> str | None:
 def ls(options: argparse.Namespace) -> int:
     views = _views(options, "")
     if options.output == "json" and not options.quiet:
-        output.print_json([_plain(view, []) for view in views])
+        output.print_json([_to_json(view, []) for view in views])
         return EXIT_OK
     return output.print_list(
         options,
@@ -104,7 +104,7 @@ def show(options: argparse.Namespace) -> int:
 
 def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
     provider = view.provider
-    plain = _plain(view, options.address)
+    plain = _to_json(view, options.address)
     if options.quiet:
         print(plain["link"])
         return EXIT_OK
@@ -135,7 +135,7 @@ def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     request = api.RemoveOidcRequest(name=options.name)
-    return _removed(options, connect(options).ask(f"remove provider {options.name}").RemoveProvider(request))
+    return _print_removal(options, connect(options).ask(f"remove provider {options.name}").RemoveProvider(request))
 
 
 def create_rule(options: argparse.Namespace) -> int:
@@ -163,10 +163,10 @@ def ls_rules(options: argparse.Namespace) -> int:
 
 def remove_rule(options: argparse.Namespace) -> int:
     request = api.RemoveOidcRequest(name=options.name)
-    return _removed(options, connect(options).ask(f"remove rule {options.name}").RemoveRule(request))
+    return _print_removal(options, connect(options).ask(f"remove rule {options.name}").RemoveRule(request))
 
 
-def _removed(options: argparse.Namespace, reply: api.RemoveOidcReply) -> int:
+def _print_removal(options: argparse.Namespace, reply: api.RemoveOidcReply) -> int:
     lost = f" {names_text(reply.accounts, 'accounts')} lost what it granted." if reply.accounts else ""
     return output.print_result(options, reply, f"Removed {options.name}.{lost}")
 
@@ -176,7 +176,7 @@ def _views(options: argparse.Namespace, name: str) -> list[api.ProviderView]:
     return list(connect(options).read("list identity providers").ListProviders(request).providers)
 
 
-def _plain(view: api.ProviderView, addresses: list[str]) -> dict[str, Any]:
+def _to_json(view: api.ProviderView, addresses: list[str]) -> dict[str, Any]:
     link = tickets.encode(tickets.LOGIN, exchange.with_addresses(view.link, "--address", addresses))
     shown = {name: value for name, value in output.plain(view.provider).items() if not name.startswith("sealed_")}
     return {

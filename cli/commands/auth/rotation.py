@@ -69,7 +69,7 @@ def _start(cluster: Cluster, operation: str, request: StartRotationRequest) -> i
                 raise CommandFailed(operation, f"context {name} could not take a new key: {failure}") from failure
     reply = Wait(cluster).ask(lambda: cluster.read(operation).StartRotation(request))
     if reply.was_running:
-        _say("A rotation is running already.")
+        _print_progress("A rotation is running already.")
     if reply.operator_certificate_pem and folder is not None:
         pem = {"certificate": reply.operator_certificate_pem, "key": keys.private_key_pem(key), "ca": reply.ca_pem}
         contexts.renew_pem(folder, name, pem)
@@ -87,11 +87,11 @@ def _wait(wait: Wait, operation: str, number: int) -> None:
         if reply.rotation.phase != phase:
             phase = reply.rotation.phase
             phase_since_s = time.monotonic()
-            _say(f"{_phase(reply.rotation)}.")
+            _print_progress(f"{_phase(reply.rotation)}.")
             cluster.reconnect()  # reconnecting updates the stored context
-        awaited = _waiting(reply)
+        awaited = _format_waiting(reply)
         if awaited not in ("", last_printed) and time.monotonic() - phase_since_s > QUIET_SECONDS:
-            _say(f"  {awaited}")
+            _print_progress(f"  {awaited}")
             last_printed = awaited
         hint = f" {awaited} To go on without a host, repeat the command with --skip HOST." if awaited else ""
         wait.unfinished = f"it continues.{hint}"
@@ -99,21 +99,21 @@ def _wait(wait: Wait, operation: str, number: int) -> None:
 
 def _show(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:
     reply = cluster.read(operation).GetRotation(GetRotationRequest(exposed=True))
-    return output.print_result(options, reply, "\n".join([*_summary(reply), *_exposed(reply)]))
+    return output.print_result(options, reply, "\n".join([*_summary(reply), *_format_exposed(reply)]))
 
 
 def _summary(reply: GetRotationReply) -> Iterator[str]:
     rotation = reply.rotation
     if rotation.phase in PHASES:
         yield f"{_phase(rotation)}. See: fairway cluster rotation"
-        yield from filter(None, [_waiting(reply)])
+        yield from filter(None, [_format_waiting(reply)])
     for what, unix_ms in (
         ("CA:         ", rotation.ca_replaced_unix_ms),
         ("Cluster key:", rotation.key_replaced_unix_ms),
     ):
         yield f"{what} {f'replaced {humanize.timestamp(unix_ms)}' if unix_ms else 'never replaced'}"
     if reply.absent_nodes and rotation.number:
-        yield f"Not waited for: {_listed(list(reply.absent_nodes))}. They catch up unless you remove them."
+        yield f"Not waited for: {_format_names(list(reply.absent_nodes))}. They catch up unless you remove them."
     if rotation.stolen:
         yield "This rotation also ends all join tokens and other operators' contexts, and replaces the CA of routes."
     elif rotation.key and not rotation.ca:
@@ -123,11 +123,11 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
         yield f"This rotation leaves {kept} valid. {AFTER_THEFT}"
 
 
-def _exposed(reply: GetRotationReply) -> Iterator[str]:
+def _format_exposed(reply: GetRotationReply) -> Iterator[str]:
     if reply.exposed:
         yield "\nIf a voter or a backup was stolen, these are exposed:"
     for exposure in reply.exposed:
-        yield f"  {exposure.kind}: {_listed(list(exposure.names), exposure.count)}"
+        yield f"  {exposure.kind}: {_format_names(list(exposure.names), exposure.count)}"
         yield f"    {exposure.remedy}"
 
 
@@ -136,14 +136,14 @@ def _phase(rotation: Rotation) -> str:
     return PHASES[rotation.phase].format(" and ".join(replaced))
 
 
-def _waiting(reply: GetRotationReply) -> str:
-    return f"Waiting for {_listed(list(reply.waiting_for), separator='; ')}." if reply.waiting_for else ""
+def _format_waiting(reply: GetRotationReply) -> str:
+    return f"Waiting for {_format_names(list(reply.waiting_for), separator='; ')}." if reply.waiting_for else ""
 
 
-def _listed(names: list[str], count: int = 0, separator: str = ", ") -> str:
+def _format_names(names: list[str], count: int = 0, separator: str = ", ") -> str:
     more = max(count, len(names)) - NAMES_SHOWN_MAX
     return separator.join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more (see -o json)" if more > 0 else "")
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)

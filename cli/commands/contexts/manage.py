@@ -19,14 +19,14 @@ from cli.transport import ssh
 _ADDRESS = re.compile(r"(?:\w[\w.-]{0,252}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII)
 
 
-def _known() -> contexts.Contexts:
+def _read_contexts() -> contexts.Contexts:
     return contexts.read(contexts.folder_of(os.environ))
 
 
 def ls(options: argparse.Namespace) -> int:
     from cli.printing import output  # imported late: not every command here needs protobuf
 
-    known = _known()
+    known = _read_contexts()
     ordered = [known.known[name] for name in sorted(known.known)]
     if options.quiet:
         print("".join(f"{context.name}\n" for context in ordered), end="")
@@ -65,7 +65,7 @@ def create(options: argparse.Namespace) -> int:
 
     if options.name:
         contexts.check_name(options.name)
-    given = [_checked(address, by_ssh=False) for address in options.address]
+    given = [_check_address(address, by_ssh=False) for address in options.address]
     key = new_private_key()
     request = CreateContextRequest(request_pem=certificate_request_pem(key), label=options.label)
     with contextlib.closing(connect_local(options)) as daemon:
@@ -93,7 +93,7 @@ def _known_or_new() -> contexts.Contexts:
     from cli.printing import output
 
     try:
-        return _known()
+        return _read_contexts()
     except CommandFailed as failure:
         folder = contexts.folder_of(os.environ)
         try:
@@ -107,8 +107,8 @@ def _known_or_new() -> contexts.Contexts:
 
 
 def add(options: argparse.Namespace) -> int:
-    urls = [_checked(url, by_ssh=True) for url in options.urls]
-    known = _known()
+    urls = [_check_address(url, by_ssh=True) for url in options.urls]
+    known = _read_contexts()
     if options.name in known.known:
         raise CommandFailed(f"context {options.name}", "it exists already; see: fairway context update --help")
     name = contexts.add(known, options.name, urls, {})
@@ -119,15 +119,15 @@ def add(options: argparse.Namespace) -> int:
 def update(options: argparse.Namespace) -> int:
     if not options.add_address and not options.remove_address:
         raise CommandFailed("context update", "give --add-address or --remove-address", EXIT_USAGE)
-    known = _known()
+    known = _read_contexts()
     context = known.find(options.name)
-    added = [_checked(address, by_ssh=context.is_ssh) for address in options.add_address]
+    added = [_check_address(address, by_ssh=context.is_ssh) for address in options.add_address]
     addresses = contexts.change_addresses(known, options.name, added, options.remove_address)
     print(f"The addresses of {options.name} are {', '.join(addresses)}.")
     return EXIT_OK
 
 
-def _checked(address: str, *, by_ssh: bool) -> str:
+def _check_address(address: str, *, by_ssh: bool) -> str:
     if by_ssh:
         ssh.Destination.parse(address)
     elif (match := _ADDRESS.fullmatch(address)) is None or not 0 < int(match["port"] or 1) < 1 << 16:
@@ -136,19 +136,19 @@ def _checked(address: str, *, by_ssh: bool) -> str:
 
 
 def _how_to_use(name: str) -> str:
-    return "" if _known().current == name else f"\nTo switch to it: fairway context use {name}"
+    return "" if _read_contexts().current == name else f"\nTo switch to it: fairway context use {name}"
 
 
 def use(options: argparse.Namespace) -> int:
     if bool(options.name) == options.none:
         raise CommandFailed("context use", "give the name of a context, or --none", EXIT_USAGE)
-    contexts.use(_known(), options.name)
+    contexts.use(_read_contexts(), options.name)
     print(f"Commands now go to {options.name}." if options.name else "Now using the daemon of this host.")
     return EXIT_OK
 
 
 def rm(options: argparse.Namespace) -> int:
-    contexts.remove(_known(), options.name)
+    contexts.remove(_read_contexts(), options.name)
     print(f"Removed the context {options.name}.")
     return EXIT_OK
 
@@ -158,14 +158,14 @@ def export(options: argparse.Namespace) -> int:
     from cli.printing import output
     from cli.transport.targets import stored_target
 
-    target = stored_target(_known(), options.name)
+    target = stored_target(_read_contexts(), options.name)
     if not target.is_ssh:
         try:
             with contextlib.closing(Cluster(target)) as cluster:
                 cluster.open("the export may lack some voters")
         except CommandFailed as failure:
             output.warn(str(failure))
-    print(contexts.export(_known(), options.name), end="")
+    print(contexts.export(_read_contexts(), options.name), end="")
     return EXIT_OK
 
 
@@ -178,5 +178,5 @@ def load(options: argparse.Namespace) -> int:
                 text = file.read(contexts.FILE_BYTES_MAX)
     except OSError as error:
         raise CommandFailed(f"read {options.file}", str(error)) from error
-    print(f"Stored the context {contexts.load_export(_known(), text, options.name)}.")
+    print(f"Stored the context {contexts.load_export(_read_contexts(), text, options.name)}.")
     return EXIT_OK

@@ -34,7 +34,7 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.losses import Warnings, confirm_losses, may_stop
-from cli.ownership import confirm_take_over, from_elsewhere, removed
+from cli.ownership import confirm_take_over, from_elsewhere, removed_services
 from cli.printing import output
 from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
@@ -100,7 +100,7 @@ def deploy(options: argparse.Namespace) -> int:
             print(f"Rolling back: {failure}", file=stream)
             failure.exit_code = _roll_back(waves, failure.exit_code, timeout_ms, stream)
     if options.output == "json":
-        output.print_json([_plain(wave) for wave in waves])
+        output.print_json([_to_json(wave) for wave in waves])
     else:
         print(f"Regions: {', '.join(f'{wave.region} {wave.state}' for wave in waves)}.")
     if failure is not None:
@@ -182,7 +182,7 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms:
     wave.reply = reply
     wave.state = "started"
     heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
-    print("\n".join([heading, *removed(reply.plan)]), file=stream)
+    print("\n".join([heading, *removed_services(reply.plan)]), file=stream)
     wave.warnings.show(reply.plan)
     if options.detach:
         return
@@ -227,6 +227,6 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
     return EXIT_TASKS_FAILED if exit_code == EXIT_ROLLED_BACK else exit_code
 
 
-def _plain(wave: Wave) -> dict[str, Any]:
+def _to_json(wave: Wave) -> dict[str, Any]:
     reply = output.plain(wave.reply) if wave.reply is not None else None
     return {"region": wave.region, "state": wave.state.replace(" ", "_"), "problem": wave.problem, "deploy": reply}

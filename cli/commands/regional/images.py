@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from cli.building.images import inspected
+from cli.building.images import inspect_image
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.image_names import whole_names
@@ -30,8 +30,8 @@ def require_loaded(
     for image in _images_of(app) if there is not home else ():
         if not built.isdisjoint(whole_names(image)):
             continue
-        here = inspected(home, image, app.name)
-        if here is not None and not here.image.pulled_unix_ms and inspected(there, image, app.name) is None:
+        here = inspect_image(home, image, app.name)
+        if here is not None and not here.image.pulled_unix_ms and inspect_image(there, image, app.name) is None:
             remedy = f"run `fairway image load FILE --regions {region}`, or add `--pull missing` to use a registry's"
             raise CommandFailed(f"deploy {app.name}", f"image {image} was loaded here, but not there; {remedy}")
 
@@ -42,7 +42,7 @@ def warn_of_differences(apps: Sequence[tuple[str, Cluster, control_pb2.AppSpec]]
     for region, cluster, app in apps if len(apps) > 1 else ():
         for image in _images_of(app):
             with named_failures(region):
-                reply = inspected(cluster, image, app.name)
+                reply = inspect_image(cluster, image, app.name)
             if reply is not None:
                 found.setdefault((image, reply.image.architecture), {})[region] = reply.image.config_digest
     for (image, _), digests in found.items():

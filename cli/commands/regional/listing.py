@@ -33,7 +33,7 @@ def ps(options: argparse.Namespace) -> int:
     home = apps.connect_for_tasks(options)
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)
-    failures = _each(home, listed, names, show)
+    failures = _for_each_region(home, listed, names, show)
     if options.output == "json" and not options.quiet:
         output.print_json(found)
     return conclude("ps", names, failures)
@@ -53,13 +53,13 @@ def status(options: argparse.Namespace) -> int:
     home = connect(options, all_tenants=True)
     listed = list_regions(home)
     names = chosen_regions(options.regions, listed)
-    failures = _each(home, listed, names, show)
+    failures = _for_each_region(home, listed, names, show)
     if options.output == "json":
         output.print_json(found)
     return conclude("status", names, failures)
 
 
-def _each(
+def _for_each_region(
     home: Cluster, listed: ListRegionsReply, names: Sequence[str], show: Callable[[str, Cluster], None]
 ) -> dict[str, CommandFailed]:
     failures = {}

@@ -9,7 +9,7 @@ import tempfile
 from typing import Any
 
 from cli import image_archives
-from cli.commands.images import opened, warn_of_containerd_options
+from cli.commands.images import open_archive, warn_of_containerd_options
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
@@ -28,7 +28,7 @@ def load(options: argparse.Namespace) -> int:
     names = chosen_regions(options.regions, listed)
     loaded: list[dict[str, Any]] = []
     with contextlib.ExitStack() as stack:
-        file = stack.enter_context(opened(options.file))
+        file = stack.enter_context(open_archive(options.file))
         if not file.seekable():
             pipe = file
             file = stack.enter_context(tempfile.TemporaryFile())

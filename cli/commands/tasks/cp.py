@@ -82,7 +82,7 @@ class _Upload:
 
     def run(self, path: str, destination: CopyLocation) -> str:
         target = hands_pb2.CopyTarget(target=destination.task, path=destination.path, keep_owner=self._options.archive)
-        chunks = self._standard_input() if path == STREAM else self._packed(path, target)
+        chunks = self._standard_input() if path == STREAM else self._pack_path(path, target)
         try:
             reply = self._cluster.call(self._asked, lambda control: control.CopyTo(self._messages(target, chunks)))
         except CommandFailed:
@@ -93,7 +93,7 @@ class _Upload:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_amount(reply.files, reply.bytes)} to {destination.task}:{destination.path}"
 
-    def _packed(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
+    def _pack_path(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
         follows = self._options.follow_link
         folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follows).st_mode)  # noqa: PTH116 - Path drops a final slash
         absolute = Path(path).absolute()
@@ -149,14 +149,16 @@ class _Download:
                 return ""
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
-            goal = goal_of(path, _present(path), first.source.name, first.source.folder, takes_contents(source.path))
-            unpacker = self._unpacking(goal)
+            goal = goal_of(
+                path, _destination_state(path), first.source.name, first.source.folder, takes_contents(source.path)
+            )
+            unpacker = self._make_unpacker(goal)
             unpacker.unpack(_ReplyReader(replies), first.source.name, goal.name)
         for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
-    def _unpacking(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
+    def _make_unpacker(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
             return tar_by_path.Unpacking(Path(goal.folder))
 
@@ -189,7 +191,7 @@ class _ReplyReader:
         return next((reply.data for reply in self._replies if reply.data), b"")
 
 
-def _present(path: str) -> DestinationState:
+def _destination_state(path: str) -> DestinationState:
     try:
         mode = Path(path).stat().st_mode
     except OSError as error:

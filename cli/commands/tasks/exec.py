@@ -211,7 +211,7 @@ class Session:
                     for number in self._signals.read():
                         if number == _STOP:
                             return
-                        yield from self._signalled(number)
+                        yield from self._signal_input(number)
                         if self._detach.is_set():
                             return
                 if standard_input is not None and standard_input in readable:
@@ -229,7 +229,7 @@ class Session:
         finally:
             self._sender_ended.set()
 
-    def _signalled(self, number: int) -> Iterator[host_pb2.ExecInput]:
+    def _signal_input(self, number: int) -> Iterator[host_pb2.ExecInput]:
         if number in _RESIZED:
             yield host_pb2.ExecInput(resize=_size())
             return

@@ -38,7 +38,7 @@ _WRITTEN: dict[str, Callable[[float], str]] = {
 
 
 def stats(options: argparse.Namespace) -> int:
-    by = _by(options)
+    by = _grouping(options)
     as_json = options.output == "json"
     kind = history.HistoryKind.Value(f"HISTORY_KIND_{by.upper()}")
     metrics = [name for argument in options.metric or () for name in argument.split(",")]
@@ -63,7 +63,7 @@ def stats(options: argparse.Namespace) -> int:
         request.targets[:] = resolve_all(cluster, "stats", options.targets, apps_first=True)
     reply = cluster.read("stats").ReadHistory(request)
     if as_json:
-        output.print_json(_plain(reply))
+        output.print_json(_to_json(reply))
     elif reply.lines:
         print("\n".join([_range(reply), *_table(by, metrics, reply)]))
     else:
@@ -77,14 +77,14 @@ def stats(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _by(options: argparse.Namespace) -> str:
+def _grouping(options: argparse.Namespace) -> str:
     if options.http and options.by not in (None, "route"):
         raise CommandFailed("stats", f"--http shows routes, and cannot be used with --by {options.by}", EXIT_USAGE)
     names_task = any(re.search(r"\.\d+$", target) for target in options.targets)
     return str(options.by or ("route" if options.http else "slot" if names_task else "service"))
 
 
-def _plain(reply: history.ReadHistoryReply) -> dict[str, Any]:
+def _to_json(reply: history.ReadHistoryReply) -> dict[str, Any]:
     """Converts the reply to JSON values. NaN becomes null, and floats are rounded to their seven significant digits."""
     found = output.plain(reply)
     for series in (series for line in found["lines"] for series in line["series"]):

@@ -109,7 +109,7 @@ def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
         except ValueError as error:
             raise CommandFailed("--grep", str(error), EXIT_USAGE) from None
     try:
-        log_search.checked(host_pb2.LogSearch(where=options.where), follow=options.follow)
+        log_search.compile_search(host_pb2.LogSearch(where=options.where), follow=options.follow)
     except ValueError as error:
         raise CommandFailed("--where", str(error), EXIT_USAGE) from None
     return host_pb2.LogSearch(

@@ -102,7 +102,12 @@ def print_usage(quota: objects_pb2.Quota, used: objects_pb2.Quota) -> None:
     Usage may be missing: older daemons measure less, and none measures call rates.
     """
     rows = [
-        [field.key.upper(), _text(used, field), _text(quota, field), "more than allowed" * _over(quota, used, field)]
+        [
+            field.key.upper(),
+            _text(used, field),
+            _text(quota, field),
+            "more than allowed" * _exceeds_quota(quota, used, field),
+        ]
         for field in QUOTA.fields
         if _has(used, field) or _has(quota, field)
     ]
@@ -119,7 +124,7 @@ def _text(quota: objects_pb2.Quota, field: Field) -> str:
     return shown(getattr(quota, field.target)) if _has(quota, field) else "-"
 
 
-def _over(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bool:
+def _exceeds_quota(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bool:
     return _has(quota, field) and getattr(used, field.target) > getattr(quota, field.target)
 
 

@@ -169,16 +169,16 @@ def follow(
             if result.error and not (getattr(options, "cancel", False) and result.postponed):
                 failed = True
                 if options.output != "json":
-                    print(f"fairway: {_doing(entry)} failed: {result.error}", file=sys.stderr)
+                    print(f"fairway: {_describe_run(entry)} failed: {result.error}", file=sys.stderr)
             elif options.output != "json":
-                print(f"Started {_doing(entry)}." if options.detach else _summary(entry))
+                print(f"Started {_describe_run(entry)}." if options.detach else _summary(entry))
                 print_undo(result.trash_id)
     if options.output == "json":
         output.print_json(output.plain(started))
     return EXIT_FAILED if failed else EXIT_OK
 
 
-def _doing(started: messages.StartedBackups.Started) -> str:
+def _describe_run(started: messages.StartedBackups.Started) -> str:
     run = started.run
     return (
         f"the restore of {started.name}" if run.HasField("restore") else f"the backup of {started.name} to {run.target}"
@@ -189,7 +189,7 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     run = started.run
     result = started.run.result
     if result.error:
-        return f"Cancelled {_doing(started)}."
+        return f"Cancelled {_describe_run(started)}."
     took = humanize.duration(result.finished_unix_ms - run.started_unix_ms)
     if run.HasField("restore"):
         backup = run.restore

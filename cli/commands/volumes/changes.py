@@ -114,7 +114,7 @@ def grow(options: argparse.Namespace) -> int:
         return not volume.node_id or volume.size_bytes >= size_bytes
 
     volume = _change(options, "grow", grown, grow_bytes=size_bytes)
-    return _tell(options, volume, f"Volume {options.volume} has {SIZE.format_value(size_bytes)}")
+    return _print_result(options, volume, f"Volume {options.volume} has {SIZE.format_value(size_bytes)}")
 
 
 def snapshot(options: argparse.Namespace) -> int:
@@ -122,17 +122,17 @@ def snapshot(options: argparse.Namespace) -> int:
         if not options.name:
             raise CommandFailed("remove a snapshot", "name the snapshot", EXIT_USAGE)
         warn_unless_kept(connect(options), options.volume, CSI, "the snapshot is deleted")
-        return _tell(options, _remove_snapshot(options, options.name), options.name)
+        return _print_result(options, _remove_snapshot(options, options.name), options.name)
     name = options.name or time.strftime("%Y%m%d-%H%M%S", time.gmtime())
     volume = _take_snapshot(options, name)
     if options.output != "json":  # scripts read the name from standard output
         print(f"Took a snapshot. To go back to it: fairway volume restore {options.volume} {name}", file=sys.stderr)
-    return _tell(options, volume, name)
+    return _print_result(options, volume, name)
 
 
 def restore(options: argparse.Namespace) -> int:
     volume = _change(options, "restore", lambda volume: not volume.HasField("restore"), restore=options.snapshot)
-    return _tell(options, volume, f"Restored volume {options.volume} to {options.snapshot}")
+    return _print_result(options, volume, f"Restored volume {options.volume} to {options.snapshot}")
 
 
 def clone(options: argparse.Namespace) -> int:
@@ -144,7 +144,7 @@ def clone(options: argparse.Namespace) -> int:
         volume = _clone_present_data(cluster, options, operation)
     else:
         volume = _clone_step_by_step(options)
-    return _tell(options, volume, options.name)
+    return _print_result(options, volume, options.name)
 
 
 def _clone_present_data(cluster: Cluster, options: argparse.Namespace, operation: str) -> Volume:
@@ -182,7 +182,7 @@ def _clone_step_by_step(options: argparse.Namespace) -> Volume:
 
 def move(options: argparse.Namespace) -> int:
     volume = _change(options, "move", _is_settled, move=options.node, force=options.force)
-    return _tell(options, volume, f"Volume {options.volume} is on {options.node}")
+    return _print_result(options, volume, f"Volume {options.volume} is on {options.node}")
 
 
 def convert(options: argparse.Namespace) -> int:
@@ -197,20 +197,22 @@ def convert(options: argparse.Namespace) -> int:
     named = _change(options, "convert", converted, convert=storage)
     for volume in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
         wait_for_volume(cluster, options, f"convert volume {full_name(volume)}", volume.meta.id, converted)
-    return _tell(options, named, f"Volume {options.volume} has the driver {format_driver(named.storage)}")
+    return _print_result(options, named, f"Volume {options.volume} has the driver {format_driver(named.storage)}")
 
 
 def reset(options: argparse.Namespace) -> int:
     cluster = connect(options)
     request = ChangeVolumeRequest(volume=options.volume, reset=True)
     volume_id = cluster.ask(f"reset volume {options.volume}").ChangeVolume(request).volume_id
-    return _tell(options, fetch(cluster, "volume", volume_id).volumes[0], f"Volume {options.volume} starts empty")
+    return _print_result(
+        options, fetch(cluster, "volume", volume_id).volumes[0], f"Volume {options.volume} starts empty"
+    )
 
 
 def adopt(options: argparse.Namespace) -> int:
     require_level(connect(options), f"adopt data for volume {options.volume}", RECOVERY_LEVEL, "adoptions")
     volume = _change(options, "adopt data for", _is_settled, adopt=options.node)
-    return _tell(options, volume, f"Volume {options.volume} has the data that were on {options.node}")
+    return _print_result(options, volume, f"Volume {options.volume} has the data that were on {options.node}")
 
 
 def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:
@@ -253,7 +255,7 @@ def wait_for_volume(
     return volume
 
 
-def _tell(options: argparse.Namespace, volume: Volume, text: str) -> int:
+def _print_result(options: argparse.Namespace, volume: Volume, text: str) -> int:
     if options.output == "json":
         output.print_json(output.plain(volume))
     else:

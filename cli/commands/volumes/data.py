@@ -33,7 +33,7 @@ def import_volume(options: argparse.Namespace) -> int:
         raise CommandFailed("import a volume", f"{options.volume!r} is not APP/VOLUME", EXIT_USAGE)
     operation = f"import the volume {options.volume}"
     target = messages.VolumeTarget(app=app, volume=volume, node=options.node, replace=options.replace)
-    with _opened(operation, options.file) as file:
+    with _open_source(operation, options.file) as file:
         with contextlib.suppress(OSError):
             target.archive_bytes = os.fstat(file.fileno()).st_size
         sending = _ArchiveSender(target, file)
@@ -65,7 +65,7 @@ def export_volume(options: argparse.Namespace) -> int:
     if options.file == "-" and sys.stdout.isatty():
         raise CommandFailed(operation, "name a file, or pipe the archive into a command", EXIT_USAGE)
     try:
-        with _written(options.file) as file:
+        with _open_destination(options.file) as file:
             for reply in connect(options).stream(operation, lambda control: control.ExportVolume(request)):
                 file.write(reply.data)
                 for warning in reply.warnings:
@@ -76,7 +76,7 @@ def export_volume(options: argparse.Namespace) -> int:
 
 
 @contextlib.contextmanager
-def _written(name: str) -> Iterator[BinaryIO]:
+def _open_destination(name: str) -> Iterator[BinaryIO]:
     """Opens the export's destination. A regular file is replaced only once the archive is complete."""
     path = Path(name)
     if name == "-" or (path.exists() and not path.is_file()):
@@ -116,7 +116,7 @@ class _ArchiveSender:
 
 
 @contextlib.contextmanager
-def _opened(operation: str, path: str) -> Iterator[BinaryIO]:
+def _open_source(operation: str, path: str) -> Iterator[BinaryIO]:
     with contextlib.ExitStack() as stack:
         if path == "-":
             if sys.stdin.isatty():

@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any
 
 from cli.compose.routes.source import Source, node_of
-from cli.compose.tree import Node, plain
+from cli.compose.tree import Node, to_plain_values
 from proto.http_pb2 import Route
 from spec.http.matching import names_covering
 from spec.http.patterns import compiled
@@ -42,7 +42,7 @@ class Rule:
 
     @cached_property
     def effect(self) -> Any:
-        return self.service, self.match, plain(node_of(self.keys, self.at.node.place))
+        return self.service, self.match, to_plain_values(node_of(self.keys, self.at.node.place))
 
     @cached_property
     def heirs(self) -> Any:
@@ -58,7 +58,7 @@ class Rule:
         }
 
 
-def bounded(rules: Iterator[Rule]) -> list[Rule]:
+def collect_rules(rules: Iterator[Rule]) -> list[Rule]:
     """Collects the rules into a list. Raises Refused if there are more than RULES_MAX."""
     found = list(itertools.islice(rules, RULES_MAX + 1))
     if len(found) > RULES_MAX:
@@ -71,7 +71,7 @@ def placed_rules(rules: Sequence[Rule]) -> list[Rule]:
     ranked = sorted(rules, key=lambda rule: rule.rank)
     ranked = [replace(rule, rank=(index,)) for index, rule in enumerate(ranked)]
     hosts = dict.fromkeys(rule.host for rule in ranked)
-    placed = bounded(rule for host in hosts for rule in _of_host(host, ranked))
+    placed = collect_rules(rule for host in hosts for rule in _of_host(host, ranked))
     return sorted(placed, key=lambda rule: rule.rank)
 
 
@@ -105,7 +105,7 @@ def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
     rules = [rule for rule in rules if rule.inherited or rule.host == host]
     rules = [rule for rule in rules if rule.host == host or _is_inherited(rule, host)]
     schemes = ([rule for rule in rules if bool(rule.tls) == tls] for tls in (False, True))
-    http, https = (_reached(host, _without_exclusions(scheme_rules)) for scheme_rules in schemes)
+    http, https = (_rules_for_host(host, _without_exclusions(scheme_rules)) for scheme_rules in schemes)
     both = [rule.effect for rule in http] == [rule.effect for rule in https]
     if both or (https and all(rule.only_upgrades for rule in http)):
         http = []
@@ -128,7 +128,10 @@ def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:
     """Emulates excluded paths, which routes lack, by inserting the rules that would handle them first."""
     later: list[Rule] = []  # in reverse order
     for rule in reversed(rules):
-        paths = [*rule.excluded, *(beside(route.path) for route in rule.excluded if route.path[-1:] not in ("", "/"))]
+        paths = [
+            *rule.excluded,
+            *(prefix_siblings(route.path) for route in rule.excluded if route.path[-1:] not in ("", "/")),
+        ]
         front = [
             substitute
             for path in paths
@@ -137,7 +140,7 @@ def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:
         ]
         later += [rule, *reversed(front)]
         if len(later) > RULES_MAX:
-            bounded(iter(later))
+            collect_rules(iter(later))
     return later[::-1]
 
 
@@ -157,7 +160,7 @@ def _in_place_of(rule: Rule, path: Route, later: Sequence[Rule]) -> Iterator[Rul
     yield replace(rule, match=path, keys={"respond": 404}, fallback=True)
 
 
-def _reached(host: str, rules: Sequence[Rule]) -> list[Rule]:
+def _rules_for_host(host: str, rules: Sequence[Rule]) -> list[Rule]:
     kept: list[tuple[Any, Rule]] = []
     for rule in _without_widening(rules):
         if hiding := next((earlier for _, earlier in kept if _includes(earlier.match, rule.match)), None):
@@ -211,7 +214,7 @@ def _includes(wide: Route, narrow: Route) -> bool:
     )
 
 
-def beside(prefix: str) -> Route:
+def prefix_siblings(prefix: str) -> Route:
     """Returns a match for paths that start with `prefix` but are not under it, such as /admin.php for /admin."""
     return Route(path_pattern=re.escape(prefix).replace(r"\-", "-") + "[^/].*")
 
@@ -222,7 +225,7 @@ def _may_overlap(one: Route, other: Route) -> bool:
     return (
         _start(long).startswith(start)
         and not (short.exact_path and len(_start(long)) > len(start))
-        and not (short.path_pattern == beside(start).path_pattern and _start(long).startswith(f"{start}/"))
+        and not (short.path_pattern == prefix_siblings(start).path_pattern and _start(long).startswith(f"{start}/"))
         and not (one.methods and other.methods and set(one.methods).isdisjoint(other.methods))
         and all(other.headers.get(name, value) == value for name, value in one.headers.items())
         and all(other.query.get(name, value) == value for name, value in one.query.items())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from cli.compose.routes.arranging import Keys, Rule, bounded
+from cli.compose.routes.arranging import Keys, Rule, collect_rules
 from cli.compose.routes.gateway_rule import keys_of, local_name, match_of
 from cli.compose.routes.source import NO_EQUIVALENT, Source, node_of
 from cli.compose.tree import Node
@@ -47,7 +47,7 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
             gateways[key] = [_listener(listener, key[0], tls) for listener in document["spec"]["listeners"].elements()]
     if len(gateways) < len(objects["Gateway"]):
         return []
-    rules = bounded(_of_routes(objects["HTTPRoute"], gateways, service, tls))
+    rules = collect_rules(_of_routes(objects["HTTPRoute"], gateways, service, tls))
     taken = {rule.host for rule in rules}
     # A listener without routes still hides its host name from wildcard routes.
     empty = {host: rule for rule in rules for host in sorted(rule.not_for - taken) if rule.host in names_covering(host)}
@@ -107,11 +107,19 @@ def _of_routes(
                         for asked, host, listener, others in places:
                             rank = ("*" in asked, -len(asked) * ("*" in asked), *precedence(match), age, name)
                             yield Rule(
-                                rule, service, label, host, match, _on(listener, keys), rank, listener.tls, others
+                                rule,
+                                service,
+                                label,
+                                host,
+                                match,
+                                _add_redirect_scheme(listener, keys),
+                                rank,
+                                listener.tls,
+                                others,
                             )
 
 
-def _on(listener: Listener, keys: Keys) -> Keys:
+def _add_redirect_scheme(listener: Listener, keys: Keys) -> Keys:
     """Adds the scheme to a redirect to the listener's port, since the default port is only omitted with a scheme."""
     to = keys.get("redirect")
     if to is None or to.get("scheme") or not to.get("port") or to.get("port").text != listener.port:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from cli.compose import yaml_tree
 from cli.compose.model import Model
-from cli.compose.routes.arranging import Keys, Rule, bounded, placed_rules, routes_of
+from cli.compose.routes.arranging import Keys, Rule, collect_rules, placed_rules, routes_of
 from cli.compose.routes.caddy import Caddy
 from cli.compose.routes.gateway import gateway_rules
 from cli.compose.routes.plain_http import warn_of_plain_http
@@ -51,7 +51,7 @@ def with_routes(read: Model) -> Model:
         labels = {name: _labels(service) for name, service in services.items()} if options else {}
         traefik = Traefik(labels)
         given = _of_labels(traefik, Caddy(labels), options, implied), _of_gateways(asking, Path(read.folder))
-        rules = bounded(_rules(itertools.chain(*given)))
+        rules = collect_rules(_rules(itertools.chain(*given)))
         placed = placed_rules(rules)
         warn_of_plain_http(placed, {rule.at for rule in rules if rule.rank[0] != _GATEWAY})
         routes = routes_of(placed)
@@ -60,7 +60,9 @@ def with_routes(read: Model) -> Model:
         for name in asking:
             if name in portless:
                 implied[name].setdefault("port", _only_port(services[name]))
-            changed[name] = _changed(services[name], implied[name], [*routes.get(name, ()), *traefik.tcp.get(name, ())])
+            changed[name] = _with_routes(
+                services[name], implied[name], [*routes.get(name, ()), *traefik.tcp.get(name, ())]
+            )
     for name in secrets.keys() & read.tree.entries("secrets").keys():
         read.findings.refuse(secrets[name].place, ("secrets", name), "is defined by the file and by a middleware")
     read.findings.raise_any()
@@ -96,7 +98,7 @@ def _only_port(service: Source) -> Node | None:
     )
 
 
-def _changed(service: Source, implied: Keys, routes: list[Node]) -> Node:
+def _with_routes(service: Source, implied: Keys, routes: list[Node]) -> Node:
     http = service["x-fairway"]["http"]
     extension = service["x-fairway"].node.without("http")
     if http["routes"] and not http["routes"].node.is_list:
@@ -130,7 +132,7 @@ def _of_labels(
             found = [
                 (type(reader).__name__, rule)
                 for reader in readers
-                for rule in bounded(reader.rules(name, own, implied[name]))
+                for rule in collect_rules(reader.rules(name, own, implied[name]))
             ]
             if not found and not traefik.tcp.get(name) and not given.findings.refused:
                 given.refusal("needs traefik.http.routers or caddy labels on this service")

@@ -35,15 +35,15 @@ class Source:
     def __getitem__(self, key: str) -> Source:
         if self and not self.node.is_mapping:
             raise self.refusal("must be a mapping of keys to values")
-        return self._below(key, self.node.get(key) or Node(None, self.node.place))
+        return self._child(key, self.node.get(key) or Node(None, self.node.place))
 
-    def _below(self, step: str | int, node: Node) -> Source:
+    def _child(self, step: str | int, node: Node) -> Source:
         return self._asked.setdefault(step, Source(node, (*self.path, step), self.findings))
 
     def elements(self) -> list[Source]:
         if self and (not self.node.is_list or len(self.node.value) > ITEMS_MAX):
             raise self.refusal(f"must be a list of at most {ITEMS_MAX} entries")
-        return [self._below(index, node) for index, node in enumerate(self.node.value or ())]
+        return [self._child(index, node) for index, node in enumerate(self.node.value or ())]
 
     def empty(self) -> Source:
         """Returns an absent value at this location, for an implied entry."""
@@ -146,7 +146,7 @@ class Labels:
                 label.refusal(NO_EQUIVALENT)
 
 
-def listed(label: Source) -> list[str]:
+def split_list(label: Source) -> list[str]:
     return [item.strip() for item in label.text("").split(",") if item.strip()]
 
 

@@ -8,13 +8,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
-from cli.compose.routes.arranging import Keys, Rule, beside
-from cli.compose.routes.source import Labels, Source, listed, node_of
+from cli.compose.routes.arranging import Keys, Rule, prefix_siblings
+from cli.compose.routes.source import Labels, Source, node_of, split_list
 from cli.compose.routes.traefik_middlewares import Context, keys_of
 from cli.compose.routes.traefik_rule import Match, matches_of
-from cli.compose.routes.traefik_services import balancer, chosen, local, schemes
+from cli.compose.routes.traefik_services import balancer, balancer_keys, local, schemes
 from cli.compose.routes.traefik_tcp import tcp_routes
-from cli.compose.tree import Node, plain
+from cli.compose.tree import Node, to_plain_values
 from spec.http.routes import MATCHING, OF_FORWARDING
 from spec.kinds import Integer
 
@@ -56,7 +56,7 @@ class Traefik:
                 labels.pass_over(_WITHOUT_EFFECT)
             for name, router in routers.items():
                 with router.strictly():
-                    yield from self._router(service, name, router, options, chosen(router, own, self._balancers))
+                    yield from self._router(service, name, router, options, balancer_keys(router, own, self._balancers))
 
     def warn_of_the_rest(self) -> None:
         for middlewares in self._middlewares.values():
@@ -81,7 +81,7 @@ class Traefik:
 
     def _chain(self, names: Source, options: Source, context: Context) -> list[tuple[Source, Keys]]:
         found: list[tuple[Source, Keys]] = []
-        pending = deque(listed(names))
+        pending = deque(split_list(names))
         for _ in range(MIDDLEWARES_MAX + 1):
             if not pending:
                 return found
@@ -93,7 +93,7 @@ class Traefik:
             for kind, labels in self._definition(name, names, context.secure).groups().items():
                 with labels.strictly():
                     if kind == "chain":
-                        pending.extendleft(reversed(listed(labels.need("middlewares"))))
+                        pending.extendleft(reversed(split_list(labels.need("middlewares"))))
                     else:
                         found.append((labels.at, keys_of(name, kind, labels, context)))
         raise names.refusal(f"leads to more than {MIDDLEWARES_MAX} middlewares, or to a chain that contains itself")
@@ -137,7 +137,7 @@ def _rules(rule: Rule, match: Match) -> Iterator[Rule]:
     if not rule.keys.keys() & _GUARDS:
         rule.at.warn(f"takes {path} and the paths below it, but no longer such as {path}x")
         return
-    rest = beside(path)  # these paths must not fall through to a router without the restriction
+    rest = prefix_siblings(path)  # these paths must not fall through to a router without the restriction
     rest.MergeFrom(rule.match)
     rest.ClearField("path")
     yield replace(rule, match=rest, keys={"respond": 404} if "rewrite" in rule.keys else rule.keys)
@@ -152,7 +152,7 @@ def _keys(names: Source, chain: list[tuple[Source, Keys]], to: Keys) -> Keys:
         for key, value in more.items():
             if value is not None:
                 node = node_of(value, at.node.place)
-                keys[key] = _joined(keys[key], node, key, names) if keys.get(key) else node
+                keys[key] = _merge_values(keys[key], node, key, names) if keys.get(key) else node
         if keys.keys() & {"redirect", "respond"}:
             return {key: value for key, value in keys.items() if key not in OF_FORWARDING}
     return keys
@@ -181,7 +181,7 @@ def _without_clearing(keys: Keys, auth: Node) -> Keys:
 def _check_order(names: Source, before: Keys, keys: Keys) -> None:
     """Checks the middleware order against the proxy's fixed order: redirects, authentication, request changes."""
     if "auth" in keys and not node_of(keys["auth"], names.node.place).get("basic"):
-        changes = plain(before["request_headers"]) if "request_headers" in before else {}
+        changes = to_plain_values(before["request_headers"]) if "request_headers" in before else {}
         harmless = isinstance(changes, dict) and {"set": {}, "remove": []} | changes in (
             {"set": sent, "remove": []} for sent in ({}, {"x-forwarded-proto": "https"})
         )
@@ -201,9 +201,9 @@ def _replacement(given: Source) -> tuple[Source, Keys]:
     return given, given.node.value
 
 
-def _joined(old: Node, new: Node, key: str, at: Source) -> Node:
-    one = plain(old)
-    other = plain(new)
+def _merge_values(old: Node, new: Node, key: str, at: Source) -> Node:
+    one = to_plain_values(old)
+    other = to_plain_values(new)
     if key == "compress" and one == other:
         return old
     if key == "redirects" and old.is_list and new.is_list:
@@ -217,12 +217,12 @@ def _joined(old: Node, new: Node, key: str, at: Source) -> Node:
             return old.with_entries(new.value)
         # Responses pass through middlewares in reverse.
         first, last = (one, other) if key == "request_headers" else (other, one)
-        if key.endswith("_headers") and (changes := _after(first, last)):
+        if key.endswith("_headers") and (changes := _combine_header_changes(first, last)):
             return node_of(changes, new.place)
     raise at.refusal(f"has several middlewares that set {key}; make one of them")
 
 
-def _after(first: Keys, last: Keys) -> Keys | None:
+def _combine_header_changes(first: Keys, last: Keys) -> Keys | None:
     """Combines two successive sets of header changes into one. Returns None if that is not possible."""
     shapes = {"set": dict, "add": dict, "remove": list}
     if not all(type(part) is shapes.get(verb) for verb, part in (*first.items(), *last.items())):

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cli.compose.routes.arranging import Keys, route_name
-from cli.compose.routes.source import NO_EQUIVALENT, Labels, Source, listed
+from cli.compose.routes.source import NO_EQUIVALENT, Labels, Source, split_list
 from cli.compose.tree import Node
 from proto.http_pb2 import Route
 from spec.http.fields import PORT
@@ -98,7 +98,7 @@ def _redirect_scheme(options: Labels, context: Context) -> Keys:
     return {} if context.secure else {"redirect": {**to, "status": status}}
 
 
-def _replacing(options: Labels) -> tuple[Source, Keys]:
+def _regex_replacement(options: Labels) -> tuple[Source, Keys]:
     regex = options.need("regex")
     replacement = options.take("replacement")
     texts = {"pattern": regex, "replacement": replacement}
@@ -106,7 +106,7 @@ def _replacing(options: Labels) -> tuple[Source, Keys]:
 
 
 def _redirect_regex(options: Labels, context: Context) -> Keys:
-    (regex, rule) = _replacing(options)
+    (regex, rule) = _regex_replacement(options)
     permanent = options.take("permanent").flag()
     if sees_path_only(regex.text()):
         regex.warn("has no effect, as in Traefik, which matches it against the whole URL")
@@ -115,7 +115,7 @@ def _redirect_regex(options: Labels, context: Context) -> Keys:
 
 
 def _replace_path_regex(options: Labels, context: Context) -> Keys:
-    regex, rule = _replacing(options)
+    regex, rule = _regex_replacement(options)
     if "?" in rule["replacement"].value:
         regex.warn("has a replacement with ?, which begins a query in Fairway; Traefik sends %3F")
     return {"rewrite": rule}
@@ -126,21 +126,21 @@ def _strip_prefix(options: Labels, context: Context) -> Keys:
     label = options.need("prefixes")
     options.take("forceslash").flag()  # a request cannot have an empty path
     path = match.exact_path or match.path
-    prefix = next((prefix for prefix in listed(label) if path.startswith(prefix) or prefix.startswith(path)), None)
+    prefix = next((prefix for prefix in split_list(label) if path.startswith(prefix) or prefix.startswith(path)), None)
     if prefix is None:
         return {}
     if not path or not f"{path}/".startswith(f"{prefix.rstrip('/')}/"):
-        return _stripping(label, [re.escape(prefix) for prefix in listed(label)])
+        return _strip_prefix_keys(label, [re.escape(prefix) for prefix in split_list(label)])
     rewrite = context.rewritten("path" if match.exact_path else "prefix", path[len(prefix.rstrip("/")) :] or "/")
     return {**rewrite, "request_headers": {"set": {"x-forwarded-prefix": prefix}}}
 
 
 def _strip_prefix_regex(options: Labels, context: Context) -> Keys:
     label = options.need("regex")
-    return _stripping(label, listed(label))
+    return _strip_prefix_keys(label, split_list(label))
 
 
-def _stripping(label: Source, patterns: list[str]) -> Keys:
+def _strip_prefix_keys(label: Source, patterns: list[str]) -> Keys:
     label.warn("is removed from the path, but the service gets no X-Forwarded-Prefix")
     return {"rewrite": {"pattern": f"^(?:{'|'.join(patterns)})"}}
 
@@ -156,12 +156,12 @@ def _basic_auth(options: Labels, context: Context) -> Keys:
         own = f"from_labels.middlewares.{context.name}"
         raise file.refusal(f"needs its users in a secret; write {own}: {{auth: {{basic: SECRET}}}}")
     users = options.need("users")
-    if not all(re.fullmatch(r"[^:]+:(?:\$\$?(?:2[abxy]?|apr1|1)\$|\{SHA\}).+", user) for user in listed(users)):
+    if not all(re.fullmatch(r"[^:]+:(?:\$\$?(?:2[abxy]?|apr1|1)\$|\{SHA\}).+", user) for user in split_list(users)):
         raise users.refusal("must be USER:HASH, as htpasswd prints it; write each $ of a hash as $$")
     if (field := options.take("headerfield")).text("X-Forwarded-User").lower() != "x-forwarded-user":
         raise field.refusal("must be X-Forwarded-User, the header in which the proxy names the user")
     name = f"traefik-{route_name(context.name)}"
-    content = Node("".join(f"{user}\n" for user in listed(users)), users.node.place)
+    content = Node("".join(f"{user}\n" for user in split_list(users)), users.node.place)
     if context.secrets.setdefault(name, content).value != content.value:
         raise users.refusal(f"needs the secret {name}, as another middleware does; rename one of them")
     changes = {"remove": ["authorization"]} if options.take("removeheader").flag() else None
@@ -186,8 +186,8 @@ def _headers(options: Labels, context: Context) -> Keys:
         response["strict-transport-security"] = "; ".join([f"max-age={seconds}", *more])
     options.take("isdevelopment").word("false")
     host = request.pop("host", "")
-    cors: Keys = {key: listed(options.take(f"accesscontrol{name}")) for key, name in _CORS_LISTS.items()}
-    cors["origins"] += listed(options.take("accesscontrolalloworigin"))  # until version 2.5
+    cors: Keys = {key: split_list(options.take(f"accesscontrol{name}")) for key, name in _CORS_LISTS.items()}
+    cors["origins"] += split_list(options.take("accesscontrolalloworigin"))  # until version 2.5
     cors["credentials"] = options.take("accesscontrolallowcredentials").flag()
     if age := options.take("accesscontrolmaxage").parsed(_NUMBER, "0"):
         cors["max_age"] = f"{age}s"
@@ -209,7 +209,7 @@ def _ssl_redirect(options: Labels, context: Context) -> Keys:
 
 
 def _allow_list(options: Labels, context: Context) -> Keys:
-    if not (ranges := listed(options.take("sourcerange"))):
+    if not (ranges := split_list(options.take("sourcerange"))):
         raise options.at.refusal("needs addresses in sourcerange")
     return {"allow_from": ranges}
 
@@ -231,7 +231,7 @@ def _forward_auth(options: Labels, context: Context) -> Keys:
         raise address.refusal("must be http://SERVICE[:PORT][/PATH], with a service of the app")
     if (trust := options.take("trustforwardheader")).flag():
         trust.warn("has no effect: the proxy sets the X-Forwarded headers itself")
-    headers = listed(options.take("authresponseheaders"))
+    headers = split_list(options.take("authresponseheaders"))
     if label := options.take("authresponseheadersregex"):
         if not (prefix := re.fullmatch(r"\^((?:[A-Za-z0-9]+-)+)(?:\.[*+]\$?)?", label.text())):
             raise label.refusal("must be the start of header names, such as ^X-Auth-")

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 
 from cli.compose.routes.arranging import Keys
-from cli.compose.routes.source import Labels, Source, listed
+from cli.compose.routes.source import Labels, Source, split_list
 from cli.compose.tree import Node
 from spec.http.fields import PORT
 from spec.http.routes import LETS_ENCRYPT
@@ -29,7 +29,7 @@ def entry_schemes(points: Source, options: Source) -> set[str]:
     """Returns the entry points' schemes. Raises Refused for an unknown entry point, which may be private."""
     own = {key.lower(): options["entrypoints"][key] for key in options.node.entries("entrypoints")}
     found = set()
-    for name in listed(points):
+    for name in split_list(points):
         given = own.get(name.lower())
         if not (scheme := given.word("http", "https") if given else _SCHEMES.get(re.sub("[-_]", "", name.lower()))):
             raise points.refusal(
@@ -90,7 +90,7 @@ def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
     return keys
 
 
-def chosen(router: Labels, own: Mapping[str, Keys], others: Mapping[str, Keys]) -> Keys:
+def balancer_keys(router: Labels, own: Mapping[str, Keys], others: Mapping[str, Keys]) -> Keys:
     """Returns the keys of the router's load balancer, defined by its own Compose service or by another."""
     if not (label := router.take("service")):
         if len(own) > 1:

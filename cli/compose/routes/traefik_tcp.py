@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator, Mapping
 
 from cli.compose.routes.arranging import Keys, route_name
-from cli.compose.routes.source import Labels, Source, listed, node_of
-from cli.compose.routes.traefik_services import chosen, entry_schemes, local, schemes
+from cli.compose.routes.source import Labels, Source, node_of, split_list
+from cli.compose.routes.traefik_services import balancer_keys, entry_schemes, local, schemes
 from cli.compose.tree import Node
 from spec.http.fields import PORT
 
@@ -22,7 +22,7 @@ def tcp_routes(labels: Labels, options: Source) -> Iterator[Node]:
         middlewares = labels.below("middlewares").groups()
         for name, router in labels.below("routers").groups().items():
             with router.strictly():
-                yield _route(name, router, options, chosen(router, services, {}), middlewares)
+                yield _route(name, router, options, balancer_keys(router, services, {}), middlewares)
 
 
 def _service(labels: Labels) -> Keys:
@@ -51,15 +51,15 @@ def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: 
     if not secure or not (passthrough or keys["tls"]):
         raise rule.refusal(f"needs tls and an entry point for HTTPS: {_PUBLISH}")
     if names := router.take("middlewares"):
-        keys["allow_from"] = _allowed(names, middlewares)
+        keys["allow_from"] = _allowed_sources(names, middlewares)
     keys["tcp"] = {**keys.get("tcp", {}), "tls": "passthrough" if passthrough else "terminate"}
     hosts = re.findall("`([^`]*)`", rule.text())
     return node_of({"name": route_name(f"tcp-{name}"), "hosts": hosts, **keys}, rule.node.place)
 
 
-def _allowed(names: Source, middlewares: Mapping[str, Labels]) -> list[str]:
+def _allowed_sources(names: Source, middlewares: Mapping[str, Labels]) -> list[str]:
     found = middlewares.get(local(names.text().strip()))
     known = ({"ipallowlist.sourcerange"}, {"ipwhitelist.sourcerange"})
-    if found is None or found.left.keys() not in known or not listed(found.at):
+    if found is None or found.left.keys() not in known or not split_list(found.at):
         raise names.refusal("must name one ipallowlist that the labels of this service define")
-    return listed(found.at)
+    return split_list(found.at)

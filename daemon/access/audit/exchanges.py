@@ -10,7 +10,7 @@ from proto.accounts_api_pb2 import ExchangeReply, ExchangeRequest
 ACTION = "exchange"
 
 
-def recorded(exchange: Exchange, recorder: Recorder) -> Exchange:
+def with_audit(exchange: Exchange, recorder: Recorder) -> Exchange:
     async def answer(request: ExchangeRequest, address: str) -> ExchangeReply:
         try:
             reply = await exchange(request, address)

@@ -50,11 +50,13 @@ def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> N
     subject = claims.get("sub")
     audiences = values_of(claims, "aud")
     if not isinstance(issuer, str) or issuer.rstrip("/") != provider.issuer:
-        raise _denied(f"was issued by {shown(issuer)}, not by {provider.issuer}")
+        raise _denied(f"was issued by {quote_untrusted(issuer)}, not by {provider.issuer}")
     if provider.audience not in audiences or isinstance(claims["aud"], dict):
-        raise _denied(f"has the audience {shown(', '.join(audiences))}; this cluster expects {provider.audience!r}")
+        raise _denied(
+            f"has the audience {quote_untrusted(', '.join(audiences))}; this cluster expects {provider.audience!r}"
+        )
     if provider.kind == OidcProvider.KIND_LOGIN and claims.get("azp", provider.audience) != provider.audience:
-        raise _denied(f"was issued to the client {shown(claims['azp'])}, not to {provider.audience!r}")
+        raise _denied(f"was issued to the client {quote_untrusted(claims['azp'])}, not to {provider.audience!r}")
     if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARACTERS_MAX or not subject.isprintable():
         raise _denied("has no usable subject")
     expires = _time(claims, "exp", None)
@@ -67,7 +69,7 @@ def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> N
 
 def values_of(claims: Claims, name: str) -> list[str]:
     """Returns a claim as a list of strings. A name that is not a claim is read as a path: `realm_access.roles`."""
-    value = _at(claims, name)
+    value = _value_at(claims, name)
     items = value if isinstance(value, list | dict) else [value]  # some providers list roles as an object's keys
     flat = [value for item in items for value in (item if isinstance(item, list) else [item])]
     return [
@@ -102,7 +104,9 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
     if (platform := PLATFORMS.get(provider.kind)) is not None:
         job = {key: value for key, value in job_of(provider, claims).items() if value}
         trigger = _text(claims, platform.trigger_claim)
-        summary = ", ".join(f"{key} {shown(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items())
+        summary = ", ".join(
+            f"{key} {quote_untrusted(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items()
+        )
         if any(_meets(provider, rule, claims) for rule in rules):
             return (
                 f"this job ({summary}) may run code from a fork; it matches only a rule of provider {name} "
@@ -118,7 +122,7 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
         summary = "it does not say that your e-mail address is verified, so only rules for groups count"
     elif groups:
         more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
-        summary = f"your groups are {', '.join(map(shown, groups[:GROUPS_SHOWN_MAX]))}{more}"
+        summary = f"your groups are {', '.join(map(quote_untrusted, groups[:GROUPS_SHOWN_MAX]))}{more}"
     elif provider.groups_claim in values_of(claims, "_claim_names"):
         summary = (
             "you are in too many groups for its tokens; have it send only those that are assigned to the application"
@@ -142,7 +146,7 @@ def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
     }
 
 
-def shown(value: object) -> str:
+def quote_untrusted(value: object) -> str:
     """Quotes and truncates untrusted text for a message."""
     return repr(str(value)[:200])
 
@@ -161,12 +165,12 @@ def _meets(provider: OidcProvider, rule: OidcRule, claims: Claims) -> bool:
     )
 
 
-def _at(value: Any, path: str) -> Any:
+def _value_at(value: Any, path: str) -> Any:
     if not isinstance(value, Mapping):
         return None
     if path in value:
         return value[path]
-    inner = (_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
+    inner = (_value_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
     return next((candidate for candidate in inner if candidate is not None), None)
 
 

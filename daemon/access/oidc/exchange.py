@@ -13,7 +13,7 @@ from daemon.access.oidc.http import Web
 from daemon.access.oidc.issuer import Issuer, OAuthError
 from daemon.access.oidc.logins import plan_login, wanted_claims
 from daemon.access.revocation_cache import RevocationCache
-from daemon.access.rights import actor_of, revoked
+from daemon.access.rights import actor_of, revoked_refusal
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
@@ -146,7 +146,7 @@ class OidcExchange:
             raise Refused("the account of this login was removed", Kind.DENIED)
         attempt.actor = actor_of(account)
         if account.revoked_unix_ms:
-            raise revoked(attempt.actor)
+            raise revoked_refusal(attempt.actor)
         tokens = await attempt.issuer.refresh(token)
         attempt.keep(account.meta.id, tokens)
         claims = await self._person(attempt, tokens)

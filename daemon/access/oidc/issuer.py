@@ -13,7 +13,7 @@ from urllib.parse import quote_plus, urlsplit
 
 import trio
 
-from daemon.access.oidc.claims import Claims, check_claims, shown, values_of
+from daemon.access.oidc.claims import Claims, check_claims, quote_untrusted, values_of
 from daemon.access.oidc.http import Request, Web
 from daemon.access.oidc.providers import url_problem
 from daemon.node.errors import Kind, Refused
@@ -54,16 +54,16 @@ class Issuer:
 
     async def check(self) -> None:
         """Checks that the provider has the endpoints that its kind needs."""
-        await self._discovered()
+        await self._discover()
         if self.provider.kind == OidcProvider.KIND_LOGIN:
             await self._endpoint("device_authorization_endpoint")
             await self._endpoint("token_endpoint")
 
     async def verify(self, token: str) -> Claims:
         signatures = await _signatures()
-        claims: Claims | None = signatures.verified_claims(token, (await self._discovered()).keys)
+        claims: Claims | None = signatures.verified_claims(token, (await self._discover()).keys)
         if claims is None:
-            claims = signatures.verified_claims(token, (await self._discovered(key_missed=True)).keys)
+            claims = signatures.verified_claims(token, (await self._discover(key_missed=True)).keys)
         if claims is None:
             if self._failure is not None:
                 raise Refused(self._failure.message, Kind.UNAVAILABLE)
@@ -100,7 +100,7 @@ class Issuer:
         return await self._post("token_endpoint", {"grant_type": "refresh_token", "refresh_token": refresh_token})
 
     async def revoke(self, refresh_token: str) -> None:
-        if "revocation_endpoint" in (await self._discovered()).configuration:
+        if "revocation_endpoint" in (await self._discover()).configuration:
             await self._post("revocation_endpoint", {"token": refresh_token, "token_type_hint": "refresh_token"})
 
     async def person(self, tokens: Mapping[str, Any], wanted: list[str]) -> Claims:
@@ -120,7 +120,7 @@ class Issuer:
 
     async def _userinfo(self, access_token: str) -> Mapping[str, Any]:
         usable = access_token and access_token.isascii() and access_token.isprintable()
-        if not usable or "userinfo_endpoint" not in (await self._discovered()).configuration:
+        if not usable or "userinfo_endpoint" not in (await self._discover()).configuration:
             return {}
         url = await self._endpoint("userinfo_endpoint")
         status, answer = await self._send(url, authorization=f"Bearer {access_token}")
@@ -130,7 +130,7 @@ class Issuer:
         return "S256" in await self._offered("code_challenge_methods_supported")
 
     async def _offered(self, name: str) -> list[str]:
-        return values_of((await self._discovered()).configuration, name)
+        return values_of((await self._discover()).configuration, name)
 
     async def _post(self, endpoint: str, form: Mapping[str, str]) -> Mapping[str, Any]:
         url = await self._endpoint(endpoint)
@@ -155,13 +155,15 @@ class Issuer:
             for name in ("device_code", "refresh_token", "token"):
                 problem = problem.replace(form[name], "...") if form.get(name) else problem
             problem = problem.replace(secret, "...") if secret else problem
-            raise OAuthError(f"{self.provider.issuer} refused with {shown(problem)}", Kind.NOT_POSSIBLE, error)
+            raise OAuthError(
+                f"{self.provider.issuer} refused with {quote_untrusted(problem)}", Kind.NOT_POSSIBLE, error
+            )
         if not 200 <= status < 300:
             raise self._unusable(f"its {endpoint} answers with status {status}")
         return answer
 
     async def _endpoint(self, name: str) -> str:
-        return self._url_in((await self._discovered()).configuration, name)
+        return self._url_in((await self._discover()).configuration, name)
 
     def _url_in(self, configuration: Mapping[str, Any], name: str) -> str:
         url = _text(configuration, name)
@@ -173,14 +175,14 @@ class Issuer:
             raise self._unusable(f"its {name} is a loopback address")
         return url
 
-    async def _discovered(self, key_missed: bool = False) -> _Discovered:
+    async def _discover(self, key_missed: bool = False) -> _Discovered:
         """Returns the provider's configuration and keys. One caller fetches; those that can use the cache do not
         wait."""
-        if not key_missed and (known := self._within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
+        if not key_missed and (known := self._cached_within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
             return known
         async with self._fetching:
             now_s = trio.current_time()
-            due = now_s - self._missed_s >= REFETCH_S_MIN if key_missed else self._within(FRESH_S) is None
+            due = now_s - self._missed_s >= REFETCH_S_MIN if key_missed else self._cached_within(FRESH_S) is None
             if due and now_s - self._failed_s >= REFETCH_S_MIN:
                 self._missed_s = now_s if key_missed else self._missed_s
                 try:
@@ -188,18 +190,20 @@ class Issuer:
                     self._failure = None
                 except Refused as refused:
                     self._failure, self._failed_s = refused, trio.current_time()
-        if known := self._within(STALE_S_MAX):
+        if known := self._cached_within(STALE_S_MAX):
             return known
         assert self._failure is not None
         raise Refused(self._failure.message, self._failure.kind)
 
-    def _within(self, age_s: float) -> _Discovered | None:
+    def _cached_within(self, age_s: float) -> _Discovered | None:
         return self._known if self._known and trio.current_time() - self._known.at_s < age_s else None
 
     async def _fetch(self) -> _Discovered:
         configuration = await self._get(f"{self.provider.issuer}/.well-known/openid-configuration")
         if _text(configuration, "issuer").rstrip("/") != self.provider.issuer:
-            raise self._unusable(f"it calls itself {shown(configuration.get('issuer'))}; use that as --issuer")
+            raise self._unusable(
+                f"it calls itself {quote_untrusted(configuration.get('issuer'))}; use that as --issuer"
+            )
         key_set = await self._get(self._url_in(configuration, "jwks_uri"))
         keys = await trio.to_thread.run_sync((await _signatures()).signing_keys, key_set)
         if not keys:
@@ -209,7 +213,7 @@ class Issuer:
     async def _get(self, url: str) -> Mapping[str, Any]:
         status, answer = await self._send(url)
         if status != 200 or not answer:
-            raise self._unusable(f"{shown(url)} answers with status {status} instead of a JSON document")
+            raise self._unusable(f"{quote_untrusted(url)} answers with status {status} instead of a JSON document")
         return answer
 
     async def _send(

@@ -10,7 +10,7 @@ from copy import deepcopy
 from daemon.access.accounts import GRANTS_MAX, check_account_limit, new_account
 from daemon.access.oidc.claims import Claims, job_of, matching_rules, mismatch, values_of
 from daemon.access.oidc.providers import find_provider, rule_ids, rules_of, without_rules
-from daemon.access.rights import actor_of, revoked
+from daemon.access.rights import actor_of, revoked_refusal
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from proto.accounts_pb2 import Account, Grant, OidcIdentity
@@ -47,7 +47,7 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
     ]
     for account in known:
         if account.revoked_unix_ms:
-            raise revoked(actor_of(account))
+            raise revoked_refusal(actor_of(account))
     all_rules = rules_of(store, provider)
     is_person = provider.kind == OidcProvider.KIND_LOGIN
     rules = matching_rules(provider, all_rules, claims)

@@ -49,7 +49,7 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     }
     used = {
         "domains": [
-            host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _covered(host, tenant.domains)
+            host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _is_covered(host, tenant.domains)
         ],
         "port_ranges": [
             str(port) for port in sorted(ports) if all(port not in port_range(r) for r in tenant.port_ranges)
@@ -128,7 +128,7 @@ def _log_receiver_by_hostname(spec: objects.ServiceSpec) -> Iterator[HostAccess]
         yield HostAccess(LOG_RECEIVER, str(receiver))
 
 
-def _covered(host: str, domains: Iterable[str]) -> bool:
+def _is_covered(host: str, domains: Iterable[str]) -> bool:
     return any(is_within(host, domain) for domain in domains)
 
 

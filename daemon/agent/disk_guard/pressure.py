@@ -54,13 +54,17 @@ def poll_s(usage: DiskUsage) -> float:
     """Returns how long the file system may go without a poll."""
     return max(
         POLL_S_MIN,
-        min((usage.free[resource] / RATE_MAX[resource] for resource in _counted(usage)), default=float("inf")),
+        min(
+            (usage.free[resource] / RATE_MAX[resource] for resource in _limited_resources(usage)), default=float("inf")
+        ),
     )
 
 
 def is_tight(usage: DiskUsage) -> bool:
     """Returns whether a task could be stopped at this usage, in which case measuring must not be throttled."""
-    return any(usage.free[resource] < _margin(usage, resource, RATE_MAX[resource]) for resource in _counted(usage))
+    return any(
+        usage.free[resource] < _margin(usage, resource, RATE_MAX[resource]) for resource in _limited_resources(usage)
+    )
 
 
 def with_snapshot(
@@ -78,7 +82,9 @@ def with_snapshot(
             bases[place] = size
         elif place not in known:
             bases[place] = NOTHING if owned.began_empty else size
-    useful = {id(snapshot) for resource in _counted(new.usage) for snapshot in _rising(history, resource)}
+    useful = {
+        id(snapshot) for resource in _limited_resources(new.usage) for snapshot in _window_starts(history, resource)
+    }
     kept = [snapshot for snapshot in history if id(snapshot) in useful]
     if bases:
         others = [place for place in new.sizes if place not in bases]
@@ -86,7 +92,7 @@ def with_snapshot(
     return [*kept, new]
 
 
-def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
+def _window_starts(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
     """Returns the snapshots at which a growth window can begin: a step apart, and emptier than all later ones. So
     neither frequent measurements nor fluctuating usage evict older history."""
     found: list[Snapshot] = []
@@ -102,13 +108,13 @@ def _rising(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
 def culprits(history: Sequence[Snapshot], places: Mapping[Location, LocationInfo]) -> list[Verdict]:
     """Returns the tasks to stop. `history` is ordered oldest first, and ends with the present."""
     found: dict[str, Verdict] = {}
-    for resource in _counted(history[-1].usage):
+    for resource in _limited_resources(history[-1].usage):
         for verdict in _culprits(history, places, resource):
             found.setdefault(verdict.task_id, verdict)
     return list(found.values())
 
 
-def _counted(usage: DiskUsage) -> list[int]:
+def _limited_resources(usage: DiskUsage) -> list[int]:
     return [resource for resource in RESOURCES if usage.size[resource]]
 
 

@@ -144,7 +144,7 @@ class GarbageCollector:
         try:
             async with self._collecting:
                 systems = await self._observer.file_systems()
-                _, planned = await self._planned(systems, asked)
+                _, planned = await self._plan_removals(systems, asked)
                 if request.plan_only:
                     reply.removed.extend(_space_item(removal.item, removal) for removal in planned.removals)
                     reply.freed_bytes = sum(removal.frees_bytes for removal in planned.removals)
@@ -202,7 +202,9 @@ class GarbageCollector:
             self._unused_unix_ms = {item_id: at for item_id, at in self._unused_unix_ms.items() if item_id in known}
             self._room.given_up &= known
 
-    async def _planned(self, systems: Sequence[FileSystem], asked: Collection[str]) -> tuple[list[Item], GarbagePlan]:
+    async def _plan_removals(
+        self, systems: Sequence[FileSystem], asked: Collection[str]
+    ) -> tuple[list[Item], GarbagePlan]:
         now = self._now_unix_ms()
         self._note_needed()
         items = self._seen = await self._observer.items(self._need(), now)
@@ -214,7 +216,7 @@ class GarbageCollector:
         """Collects once, and returns whether all file systems are now below the high watermark."""
         async with self._collecting:
             systems = await self._observer.file_systems()
-            items, planned = await self._planned(systems, ())
+            items, planned = await self._plan_removals(systems, ())
             await self._execute(planned, systems, messages.CollectedGarbage())
             after = await self._observer.file_systems()
         full = [file_system for file_system in after if file_system.used_percent >= self._settings.high_percent]

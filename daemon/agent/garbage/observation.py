@@ -150,14 +150,14 @@ def _folders(parent: Path, counted: _Count) -> list[Folder]:
     for entry in entries:
         size_bytes = 0
         changed_s = 0.0
-        for status in _within(Path(entry.path), counted):
+        for status in _walk_stats(Path(entry.path), counted):
             size_bytes += status.st_blocks * 512
             changed_s = max(changed_s, status.st_mtime)
         found.append(Folder(entry.name, size_bytes, int(changed_s * 1000)))
     return found
 
 
-def _within(folder: Path, counted: _Count) -> Iterator[os.stat_result]:
+def _walk_stats(folder: Path, counted: _Count) -> Iterator[os.stat_result]:
     waiting = [folder]
     while waiting and counted.entries < ENTRIES_MAX:
         here = waiting.pop()

@@ -18,13 +18,13 @@ def hosts_to_ask(nodes: Iterable[objects.Node], holders: Collection[str], own_id
     now. Hosts that are down come last, and only if they hold it."""
     own = next((node for node in nodes if node.meta.id == own_id), objects.Node())
     others = [node for node in nodes if node.meta.id != own_id and node.api_port]
-    others.sort(key=lambda node: (_down(node), not near(own, node), tie_breaker(own_id, node.meta.id)))
+    others.sort(key=lambda node: (_down(node), not is_same_zone(own, node), tie_breaker(own_id, node.meta.id)))
     whole = [node for node in others if node.meta.id in holders]
     part = [node for node in others if node.meta.id not in holders and not _down(node)]
     return [*whole[:HOLDERS_ASKED_MAX], *part[:OTHERS_ASKED_MAX]]
 
 
-def near(own: objects.Node, other: objects.Node) -> bool:
+def is_same_zone(own: objects.Node, other: objects.Node) -> bool:
     """Returns whether two hosts are in the same zone. A host without the label is near no other."""
     zone = own.meta.labels.get(ZONE_LABEL, "")
     return bool(zone) and other.meta.labels.get(ZONE_LABEL, "") == zone

@@ -106,7 +106,7 @@ class ImageSources:
         nodes = sources_plan.hosts_to_ask(known, self.holders, self._own_id)
         own = self._view.node(self._own_id) or objects.Node()
         able = {node.meta.id: node for node in nodes if node.meta.id not in without and self._has(node.meta.id, digest)}
-        nearby = {node_id for node_id, node in able.items() if sources_plan.near(own, node)}
+        nearby = {node_id for node_id, node in able.items() if sources_plan.is_same_zone(own, node)}
         sending = {node_id: max(self._sending.get(node_id, 0), self._reading[node_id]) for node_id in able}
         chosen = sources_plan.choose(list(able), nearby, sending, self._read_from.get(digest, set()))
         return None if chosen is None else able[chosen]

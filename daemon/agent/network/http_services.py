@@ -36,7 +36,7 @@ class HttpServices:
         if (
             changed_keys is None
             or version != self._cluster_version
-            or any(self._concerns(key, view) for key in changed_keys)
+            or any(self._affects_proxy(key, view) for key in changed_keys)
         ):
             every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
             apps = self._apps = {(service.tenant, service.app) for service in every if _uses_proxy(service)}
@@ -63,7 +63,7 @@ class HttpServices:
         meshed = (service.service_id for service in self.services if service.http.HasField("mesh"))
         self.members = {service_id: sorted(here[service_id]) for service_id in meshed if service_id in here}
 
-    def _concerns(self, key: str, view: HostView) -> bool:
+    def _affects_proxy(self, key: str, view: HostView) -> bool:
         """Returns whether a changed frontend belonged, or now belongs, to an app that uses the proxy."""
         if (item := view.item(key)) is None or key in self._keys:
             return key in self._keys

@@ -21,7 +21,7 @@ from daemon.state.tasks import ended, gone
 from net import model
 from net.firewall.faults import PLANNER
 from net.keyed import KeyedCollection
-from net.probes.silence import avoided
+from net.probes.silence import avoided_endpoints
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem
 from proto.process.fault_boundary import FaultBoundary
@@ -114,7 +114,7 @@ class NetworkView:
             local=local,
             hosts=hosts,
             frontends=frontends.updated(replace(each, held=True) for each in held),
-            endpoints=endpoints.updated(replace(each, avoided=True) for each in avoided(endpoints, silent)),
+            endpoints=endpoints.updated(replace(each, avoided=True) for each in avoided_endpoints(endpoints, silent)),
             networks=self._networks.of(view),
             tasks=self._all(view, "task", self._task),
             policies=self._all(view, "policy", lambda item: self._values.policy(item.policy)),

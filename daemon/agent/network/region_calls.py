@@ -12,7 +12,7 @@ from daemon.state.tasks import ended
 from net import model
 from net.firewall.policy import matches
 from net.proxy.model import Crossing, Fallbacks, Offer, Remote, mesh_port
-from net.regions import admitted, may_call
+from net.regions import allowed_callers, may_call
 from proto.exports_pb2 import PeerRegion
 from proto.objects_pb2 import Frontend
 from proto.process.fault_boundary import RoundFaultBoundary
@@ -129,7 +129,7 @@ class RegionCalls:
     def _add_export(self, target: Frontend, peers: Sequence[PeerRegion]) -> None:
         value = self._reach.values.frontend(target)
         for peer, port in ((peer, port) for peer in peers for port in target.export.ports):
-            if callers := admitted(self._reach.policies, self._reach.networks, value, peer.name, port):
+            if callers := allowed_callers(self._reach.policies, self._reach.networks, value, peer.name, port):
                 self.offers.append(Offer(target, port, peer, callers))
         for port in target.export.ports if target.export.failover else ():
             self.fallbacks["", target.service_id, port] = self._for_routes(target, port)

@@ -156,7 +156,7 @@ class LeaderConnection:
     def _retry_s_max(self) -> float:
         return min(max(self._host_count() / RETRIES_PER_SECOND, RETRY_S_USUAL), RETRY_S_MAX)
 
-    def _longer(self, heartbeat_ms: int) -> int:
+    def _extended_heartbeat_ms(self, heartbeat_ms: int) -> int:
         return heartbeat_ms if heartbeat_ms > self._configured_ms else 0
 
     async def run(self) -> None:
@@ -173,7 +173,9 @@ class LeaderConnection:
         failures = 0
         while True:
             if not self._heartbeat_assigned:
-                self._lengthened_ms = self._longer(heartbeats.lengthened_heartbeat_ms(self._host_count()))
+                self._lengthened_ms = self._extended_heartbeat_ms(
+                    heartbeats.lengthened_heartbeat_ms(self._host_count())
+                )
             leader = self._known_leader() or self._successor or await self._find()
             self._fell_silent = False
             self._successor = None
@@ -325,7 +327,10 @@ class LeaderConnection:
 
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
         """Applies a shorter heartbeat interval at once, and a longer one from the report that confirms it."""
-        self._heartbeat_assigned, session.told_heartbeat_ms = True, self._longer(instruction.heartbeat_ms)
+        self._heartbeat_assigned, session.told_heartbeat_ms = (
+            True,
+            self._extended_heartbeat_ms(instruction.heartbeat_ms),
+        )
         if session.told_heartbeat_ms < self._lengthened_ms:
             self._lengthened_ms = session.told_heartbeat_ms
             session.shortened.cancel()

@@ -403,7 +403,7 @@ class ContainerHost:
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
         try:
-            return ended(task.meta.id, await stop_container(self._runtime, self._hooks, task))
+            return exit_observation(task.meta.id, await stop_container(self._runtime, self._hooks, task))
         except NotFound:
             return None
 
@@ -467,7 +467,7 @@ def shim_group(task: objects.Task) -> str:
     return ":".join([*parts, "user" if isolation.user_namespace else ""])  # no name contains a colon
 
 
-def ended(container_id: str, exit: ContainerExit) -> ObservedContainer:
+def exit_observation(container_id: str, exit: ContainerExit) -> ObservedContainer:
     """Converts a container's exit into an observation."""
     return ObservedContainer(
         container_id,

@@ -47,7 +47,7 @@ class TaskHooks:
                 problem = await self._run(task, hook)
             if problem:
                 await trio.sleep(END_SEEN_S)  # the caller is cancelled if the container itself has exited
-                return f"post_start hook {_named(number, hook, len(hooks))} failed: {problem}"
+                return f"post_start hook {_format_hook(number, hook, len(hooks))} failed: {problem}"
         done.touch()
         return ""
 
@@ -63,7 +63,7 @@ class TaskHooks:
         with trio.move_on_after(grace_ms / 1000) as within:
             for number, hook in enumerate(hooks, 1):
                 if problem := await self._run(task, hook):
-                    label = _named(number, hook, len(hooks))
+                    label = _format_hook(number, hook, len(hooks))
                     logger.warning("task %s: pre_stop hook %s failed: %s", task.meta.name, label, problem)
         if within.cancelled_caught:
             logger.warning("task %s: its pre_stop hooks took all of its grace period", task.meta.name)
@@ -94,6 +94,6 @@ class TaskHooks:
         return f"exit code {code}" + (f": {printable(last)[:MESSAGE_CHARACTERS_MAX]}" if last else "")
 
 
-def _named(number: int, hook: objects.Hook, count: int) -> str:
+def _format_hook(number: int, hook: objects.Hook, count: int) -> str:
     shown = program_text(hook.command)
     return f"{number} of {count} ({shown})" if count > 1 else f"({shown})"

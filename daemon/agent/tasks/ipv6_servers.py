@@ -36,7 +36,7 @@ class Ipv6Servers:
         """Adapts a task that is about to start."""
         await self._order_families(task)
         if task.runs_nginx:
-            self._known[task.meta.id] = self._around(task)
+            self._known[task.meta.id] = self._ipv6_only_peers(task)
 
     def forget(self, task_id: str) -> None:
         self._known.pop(task_id, None)
@@ -50,13 +50,13 @@ class Ipv6Servers:
             if ordered_at != mend_count and await self._order_families(task):
                 ordered_at = mend_count
             if task.runs_nginx:
-                servers = self._around(task)
+                servers = self._ipv6_only_peers(task)
                 if servers - self._known.get(task.meta.id, set()):
                     await self._reload(task)
                 self._known[task.meta.id] = servers
             await changed.wait()
 
-    def _around(self, task: Task) -> set[str]:
+    def _ipv6_only_peers(self, task: Task) -> set[str]:
         return self._network.ipv6_only_services(task.networks) - {task.service_id}
 
     async def _order_families(self, task: Task) -> bool:

@@ -39,7 +39,7 @@ class LayerRemover:
             self._wake = trio.Event()
             try:
                 kept = await self._runtime.layers.kept() if self._view.complete else set()
-                for layer in sorted(kept - self._needed()):
+                for layer in sorted(kept - self._needed_layers()):
                     await self._runtime.layers.release(layer)
                 for key, item in [item for item in self._view.items_of("log") if item[1].layer_left_behind]:
                     if item.kept_layer in kept:
@@ -52,5 +52,5 @@ class LayerRemover:
                 await trio.sleep(RETRY_S)
                 self._wake.set()
 
-    def _needed(self) -> set[str]:
+    def _needed_layers(self) -> set[str]:
         return {*map(layer_of, self._view.tasks), *(item.kept_layer for _, item in self._view.items_of("log"))}

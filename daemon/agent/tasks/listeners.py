@@ -67,7 +67,7 @@ class Listeners:
         since_s: dict[tuple[frozenset[int], bool], float] = {}
         with await self._network.inside.sockets(self._pid) as sockets:
             while True:
-                answering = self._answering(sockets)
+                answering = self._answering_ports(sockets)
                 is_alone = bool(self._task.spec.networks) and not self._network.serves(self._task.service_id)
                 wait = port_wait(self._task.spec, self._ports, answering, sockets.listening(), is_alone)
                 began_s = since_s.setdefault((self._declared & answering, bool(answering)), trio.current_time())
@@ -109,9 +109,9 @@ class Listeners:
                 self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only, listens=listens)
                 self._listens = True
             if self._sockets and self._waited and self._ports.silent:
-                self._ports = replace(self._ports, silent=self._ports.silent - self._answering(self._sockets))
+                self._ports = replace(self._ports, silent=self._ports.silent - self._answering_ports(self._sockets))
         return (self._ports, self._listens) != before
 
-    def _answering(self, sockets: TaskSockets) -> set[int]:
+    def _answering_ports(self, sockets: TaskSockets) -> set[int]:
         """Returns the task's ports that answer. On the host's network, undeclared ports may be any program's."""
         return sockets.answering() if self._task.spec.networks else sockets.listening() & self._declared

@@ -16,7 +16,7 @@ from daemon.state.permissions import (
     Requester,
     applies,
     confines,
-    refused,
+    denied_access,
     required_access,
 )
 from proto import objects_pb2 as objects
@@ -36,7 +36,7 @@ class HostGuard:
         """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
         asker = Requester.of(task)
-        missing = refused(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
+        missing = denied_access(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
         if missing:
             needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in missing)
             raise TaskFailure(f"this host does not let it {needed}")
@@ -53,7 +53,7 @@ class HostGuard:
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
         ask = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
-        return not refused([ask], Requester.of(task), task.node_id, self._own, self._permissions())
+        return not denied_access([ask], Requester.of(task), task.node_id, self._own, self._permissions())
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
         """Returns the task's container spec. In a rehearsal, its logs stay on this host."""

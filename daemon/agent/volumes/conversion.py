@@ -11,7 +11,7 @@ from storage import conversion
 from storage.drivers.driver import Driver
 
 
-def _other(role: Role) -> Driver:
+def _target_driver(role: Role) -> Driver:
     """Returns the driver of the new storage. After the switch only its folder matters, which is then the old one."""
     volume = role.volume
     other = Volume(meta=volume.meta, app=volume.app, storage=volume.conversion.storage)
@@ -23,13 +23,15 @@ async def copy(role: Role) -> None:
     """Copies a mounted, unused volume into its new storage."""
     asked = role.volume.conversion
     await role.host.evictor.free_pool(asked.pool, asked.storage.size_bytes or role.driver.used_bytes() or 0)
-    await conversion.copy_into(role.driver, _other(role), role.volume.conversion.id)
+    await conversion.copy_into(role.driver, _target_driver(role), role.volume.conversion.id)
 
 
 async def finish(role: Role) -> None:
     """Puts the new data in place, if the cluster has switched to it."""
     if role.volume.conversion.copied:
-        await conversion.replace_old(_other(role).folder, role.driver, role.volume.conversion.id, _note(role.volume))
+        await conversion.replace_old(
+            _target_driver(role).folder, role.driver, role.volume.conversion.id, _note(role.volume)
+        )
         role.host.disks.note_set_aside()
 
 
@@ -47,4 +49,4 @@ async def discard(role: Role) -> None:
     """Removes any data outside the volume's own folder, before the volume is deleted."""
     await finish(role)
     if role.volume.HasField("conversion") and not role.volume.conversion.copied:
-        await conversion.discard(_other(role))
+        await conversion.discard(_target_driver(role))

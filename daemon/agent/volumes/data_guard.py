@@ -100,12 +100,12 @@ class DataGuard:
         volume_id = volume.meta.id
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
             self._poll_now.set()
-            raise replica.missing(self._plain.path(volume_id).parent)
+            raise replica.missing_data_error(self._plain.path(volume_id).parent)
         if not is_named(volume):
             return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
         self._seen.add(volume_id)
-        while self._enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
+        while self._is_enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
             changed = self._changed.next
             self._host.reports.forget_volume(volume_id)  # force a resend: the volume may have been reset since
             self._host.reports.volume(VolumeReport(volume_id=volume_id, active=True))
@@ -113,13 +113,13 @@ class DataGuard:
         return path
 
     @property
-    def _enforced(self) -> bool:
+    def _is_enforced(self) -> bool:
         """Returns whether the leader marks new volumes as fresh; an older one does not."""
         cluster = self._host.view.cluster
         return cluster is not None and cluster.feature_level >= DATA_LEVEL
 
     def _may_create(self, volume: Volume) -> bool:
-        return volume.fresh or not (self._enforced or volume.meta.id in self._seen)
+        return volume.fresh or not (self._is_enforced or volume.meta.id in self._seen)
 
     def _exists(self, volume_id: str) -> bool:
         return replica.has_data(self._plain.path(volume_id).parent)
@@ -160,7 +160,7 @@ class DataGuard:
             if volume_id in there:
                 reports.volume(VolumeReport(volume_id=volume_id, active=True))
             elif volume is before.get(volume_id) and not self._may_create(volume):
-                problem = str(replica.missing(self._plain.path(volume_id).parent))
+                problem = str(replica.missing_data_error(self._plain.path(volume_id).parent))
                 reports.volume(VolumeReport(volume_id=volume_id, missing=True, problem=problem))
 
     async def _report_finds(self) -> None:

@@ -82,10 +82,10 @@ class VolumeImports:
             try:
                 done = await unpack_stream(path, receive_with_room, self._threads, before_file)
             except NoSpace as error:
-                raise NoSpace("; ".join([str(error), *self._evicted(target, kept_ids)])) from error
+                raise NoSpace("; ".join([str(error), *self._eviction_warnings(target, kept_ids)])) from error
             reply.files = done.file_count
             reply.bytes = done.byte_count
-            reply.warnings.extend([*done.warnings, *self._evicted(target, kept_ids)])
+            reply.warnings.extend([*done.warnings, *self._eviction_warnings(target, kept_ids)])
             if not done.file_count:
                 reply.warnings.append("the archive has no files, so the volume is now empty")
 
@@ -143,7 +143,7 @@ class VolumeImports:
         entries = self._host.evictor.evictable_for(self._view.volume(target.volume_id) or Volume())
         return {entry.id for entry in entries if not entry.is_going}
 
-    def _evicted(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
+    def _eviction_warnings(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
         if count := len(kept_ids - self._evictable_ids(target)):
             yield f"the trash has given up {count} of its entries meanwhile, as `fairway events` shows"
 

@@ -140,7 +140,7 @@ class Renewer:
             return self._plan.period_s or (UNUSED_S_MAX if self._channels else math.inf)
 
     def _round(self) -> None:
-        with self._changing():
+        with self._editing_plan():
             sent_s = clock.boot_s()
             request, successors = self._plan.request(), self._plan.to_ask(sent_s)
         if successors and not self._asks_successors:
@@ -154,27 +154,27 @@ class Renewer:
         if request.claims and (leader := self._leader) is not None:
             self._failed = False
             call = self._stub(leader).RenewClaims.future(request, timeout=ANSWER_S_MAX)
-            call.add_done_callback(partial(self._granted, request, sent_s))
+            call.add_done_callback(partial(self._on_lease_reply, request, sent_s))
         for successor, volume_ids in successors.items():
             call = self._stub(successor).Promise.future(PromiseRequest(volume_ids=volume_ids), timeout=ANSWER_S_MAX)
-            call.add_done_callback(partial(self._promised, successor, sent_s))
+            call.add_done_callback(partial(self._on_promise_reply, successor, sent_s))
 
-    def _granted(self, request: RenewClaimsRequest, sent_s: float, call: grpc.Future[RenewClaimsReply]) -> None:
+    def _on_lease_reply(self, request: RenewClaimsRequest, sent_s: float, call: grpc.Future[RenewClaimsReply]) -> None:
         if call.cancelled() or call.exception() is not None:
             self._failed = True
             return
-        with self._changing():
+        with self._editing_plan():
             self._plan.granted(request, call.result(), sent_s, clock.boot_s())
         if request.stop_id:
             self._call_on_main_thread(self._extended.set)
 
-    def _promised(self, successor: Successor, sent_s: float, call: grpc.Future[PromiseReply]) -> None:
+    def _on_promise_reply(self, successor: Successor, sent_s: float, call: grpc.Future[PromiseReply]) -> None:
         if not call.cancelled() and call.exception() is None:
-            with self._changing():
+            with self._editing_plan():
                 self._plan.promised(successor.node_id, call.result().volume_ids, sent_s, clock.boot_s())
 
     @contextlib.contextmanager
-    def _changing(self) -> Iterator[None]:
+    def _editing_plan(self) -> Iterator[None]:
         """Forwards changes of the plan to the fence and to the main thread."""
         with self._holds.lock:
             before = self._holds.leases()

@@ -247,7 +247,7 @@ class Primary(Role):
                 await self._mount()  # the previous host keeps its data until this mount has worked
         if volume.source.HasField("snapshot") and not volume.created and volume.storage.driver == IMAGE:
             await self._mount()  # a clone does not share the trash of its source
-            await trio.to_thread.run_sync(erase.superseded, self.driver.data.with_name(trash.INNER))
+            await trio.to_thread.run_sync(erase.remove_superseded, self.driver.data.with_name(trash.INNER))
         if can_be_kept(volume):
             await self._sending.read_sent()
         has_snapshots = volume.storage.driver != CSI and DriverCapability.SNAPSHOT in capabilities(volume.storage)

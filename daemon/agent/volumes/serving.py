@@ -36,7 +36,7 @@ class VolumeServing:
         return messages.PromiseReply(volume_ids=given)
 
     async def list_points(self, header: messages.CopyHeader, node_id: str) -> messages.ListPointsReply:
-        with _refusing():
+        with _errors_as_refusals():
             return await (await self._copy(header, node_id)).points(header.sent)
 
     async def write_copy(self, receive: Receive, node_id: str) -> messages.WriteCopyReply:
@@ -51,7 +51,7 @@ class VolumeServing:
                 yield message.data
             raise StorageFailure("the stream broke off")
 
-        with _refusing():
+        with _errors_as_refusals():
             async with contextlib.aclosing(stream()) as data:  # type: ignore[type-var]
                 await (await self._copy(first.start, node_id)).receive(first.start, data)
         return messages.WriteCopyReply()
@@ -85,7 +85,7 @@ class VolumeServing:
                 yield await self._data_guard.folder(volume)
 
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
-        with _refusing():
+        with _errors_as_refusals():
             async with self.files(request.volume, request.snapshot) as data:
                 path = data
                 if request.trash_id:
@@ -103,7 +103,7 @@ class VolumeServing:
 
 
 @contextlib.contextmanager
-def _refusing() -> Iterator[None]:
+def _errors_as_refusals() -> Iterator[None]:
     try:
         yield
     except (StorageFailure, CopyRefused, OSError) as error:

@@ -47,7 +47,7 @@ def plan_correction(draft: Draft) -> None:
     now_unix_ms = draft.now_unix_ms
     for kind, paths in _TIMES.items():
         stored: Any
-        for stored in _ahead(draft.store, now_unix_ms) if kind is objects.Task else draft.store.table(kind):
+        for stored in _future_tasks(draft.store, now_unix_ms) if kind is objects.Task else draft.store.table(kind):
             if draft.full:
                 return
             if any(getattr(part, name) > now_unix_ms + SKEW_MS_MAX for part, name in _fields(stored, paths)):
@@ -60,7 +60,7 @@ def plan_correction(draft: Draft) -> None:
                 draft.edit(stored).scheduled_to_unix_ms = 0
 
 
-def _ahead(store: Store, now_unix_ms: int) -> list[objects.Task]:
+def _future_tasks(store: Store, now_unix_ms: int) -> list[objects.Task]:
     """Returns the tasks updated in the future. Every new leader runs this, and `_fields` is ten times slower."""
     return [task for task in store.table(objects.Task) if task.meta.updated_unix_ms > now_unix_ms + SKEW_MS_MAX]
 

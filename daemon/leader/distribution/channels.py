@@ -129,7 +129,7 @@ class Channels:
         if after is not None:
             self._services[service_id] = after
             touched |= self._index(service_id, after, present=True)
-            for policy_id in _at(self._policies_at, _places(after.named)):
+            for policy_id in _services_at(self._policies_at, _places(after.named)):
                 for side, selector in self._policies[policy_id].selectors:
                     if matches(selector, after.named):
                         self._set_side(service_id, (side, policy_id), present=True)
@@ -228,7 +228,7 @@ def _places(service: Frontend) -> tuple[_Place, _Place]:
     return (service.tenant, service.app), (service.tenant, "")
 
 
-def _at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
+def _services_at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
     return {service_id for place in places for service_id in index.get(place, ())}
 
 

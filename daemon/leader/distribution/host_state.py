@@ -97,9 +97,9 @@ class HostStates:
         batch's revision or later, because items are derived from its current contents."""
         self.revision = max(self.revision, batch.revision)
         deltas = Deltas(HostState(revision=self.revision))
-        for key, item in self._derived(batch).items():
+        for key, item in self._common_items(batch).items():
             self._set_common(deltas, key, item)
-        for own in self._owned(batch):
+        for own in self._host_items(batch):
             for node_id, put in self._set_own(*own):
                 state = deltas.per_node.setdefault(node_id, HostState(revision=self.revision))
                 if put is None:
@@ -108,7 +108,7 @@ class HostStates:
                     state.put.append(self._own_item(own[0], put))
         return deltas
 
-    def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
+    def _host_items(self, batch: ChangeBatch) -> Iterable[OwnItem]:
         """Returns the per-host items that a batch may have changed, each once."""
         if batch.resync:
             found = [*((key, None, "") for key in self._holder), *self._all_own()]
@@ -130,7 +130,7 @@ class HostStates:
             return [*((key, None, "") for key in sorted(left)), *now]
         return []
 
-    def _derived(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
+    def _common_items(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
         """Returns the common items that a batch may have changed, with None for removed ones."""
         seen: dict[str, HostItem | None] = {}
         before = self._partial, self._stretched

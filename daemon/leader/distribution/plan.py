@@ -91,7 +91,7 @@ class Distribution:
             if host_is_up(node):
                 self.confirmations.set_up(node_id)
         for service_id in self._networks:
-            self._scopes.set_offer(service_id, self._offered(service_id))
+            self._scopes.set_offer(service_id, self._offered_channels(service_id))
 
     def complete_state(self, node_id: str, digests: Mapping[str, int]) -> bytes:
         """Returns a complete `HostState`, without the parts that `digests` shows the host already has."""
@@ -123,7 +123,7 @@ class Distribution:
         endpoints, common = _split(deltas)
         self._send_common(common, deltas.before)
         for service_id in sorted(touched | self._send_endpoints(endpoints, deltas.before)):
-            gained, lost = self._scopes.offer(service_id, self._offered(service_id))
+            gained, lost = self._scopes.offer(service_id, self._offered_channels(service_id))
             self._rescope([service_id], gained, gain=True)
             self._rescope([service_id], lost, gain=False)
         self._resubscribe(self._send_own(deltas) | self._reasons_touched(touched, common))
@@ -232,7 +232,7 @@ class Distribution:
         else:
             self._ready.discard(endpoint.task_id)
 
-    def _offered(self, service_id: str) -> frozenset[Channel]:
+    def _offered_channels(self, service_id: str) -> frozenset[Channel]:
         """Returns the channels that a service is offered on: none if it has no endpoints."""
         networks = self._networks.get(service_id)
         return self._channels.offered(service_id, networks) if networks else frozenset()
@@ -262,7 +262,7 @@ class Distribution:
 
     def _resubscribe(self, reasons: Iterable[tuple[str, str]]) -> None:
         """Updates subscriptions, additions first, so that replacing one task by another changes nothing."""
-        wanted = {reason: self._subscribed(*reason) for reason in sorted(reasons)}
+        wanted = {reason: self._subscribed_channels(*reason) for reason in sorted(reasons)}
         for (node_id, reason), subscribed in sorted(wanted.items(), key=lambda pair: not pair[1]):
             gained, lost = self._scopes.subscribe(node_id, reason, subscribed)
             self._rescope(sorted(gained), [node_id], gain=True)
@@ -277,7 +277,7 @@ class Distribution:
             else:
                 self._tasks.get(node_id, {}).pop(reason, None)
 
-    def _subscribed(self, node_id: str, reason: str) -> frozenset[Channel]:
+    def _subscribed_channels(self, node_id: str, reason: str) -> frozenset[Channel]:
         node = self._states.common_item(f"node/{node_id}")
         if node is None:
             return frozenset()

@@ -55,35 +55,39 @@ def encryption_reply(
 def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms: int) -> str:
     way = mode_of(cluster.encryption)
     goal = target_epoch(cluster, now_unix_ms)
-    now = f"hosts send {_by(way.sending)}"
+    now = f"hosts send {_describe_epoch(way.sending)}"
     nodes = nodes_up(store)
     problems = [node for node in nodes if node.network.encryption_problem]
     cut_off = f"; {_names(problems)} cannot encrypt and {_get(problems)} no tasks" if way.sending and problems else ""
     if goal == way.sending:
         if way.others:
-            taken = " and ".join(f"what is sent {_by(epoch)}" for epoch in way.others)
+            taken = " and ".join(f"what is sent {_describe_epoch(epoch)}" for epoch in way.others)
             return f"{now}; they still take {taken} for a moment{cut_off}"
         return now + cut_off
     if closed := [node for node in nodes if node.network.closed_port]:
         return (
-            f"{now}; before they send {_by(goal)}, open UDP port {closed[0].network.closed_port} between all hosts: "
+            f"{now}; before they send {_describe_epoch(goal)}, "
+            f"open UDP port {closed[0].network.closed_port} between all hosts: "
             f"probes do not reach {_names(closed)} there"
         )
     waiting = not_ready(nodes, goal, way.sending) if goal in way.receiving else []
     failing = [node for node in waiting if node.network.encryption_problem]
     if failing:
         reason = failing[0].network.encryption_problem
-        return f"{now}; they cannot change to sending {_by(goal)}, because {_names(failing)} cannot: {reason}"
+        return (
+            f"{now}; they cannot change to sending {_describe_epoch(goal)}, because {_names(failing)} cannot: {reason}"
+        )
     if waiting:
         return (
-            f"{now}; before they send {_by(goal)}, {_names(waiting)} {'has' if len(waiting) == 1 else 'have'} to "
+            f"{now}; before they send {_describe_epoch(goal)}, "
+            f"{_names(waiting)} {'has' if len(waiting) == 1 else 'have'} to "
             "make a key"
         )
     wait = "" if follows else ", once every host that is up knows of it"
-    return f"{now}; next they send {_by(goal)}{wait}{cut_off}"
+    return f"{now}; next they send {_describe_epoch(goal)}{wait}{cut_off}"
 
 
-def _by(epoch: int) -> str:
+def _describe_epoch(epoch: int) -> str:
     return f"encrypted by the keys of epoch {epoch}" if epoch else "in the clear"
 
 

@@ -29,15 +29,17 @@ class FaultController:
 
     def current(self, store: Store) -> dict[str, PlannerFault]:
         """Returns the faults as they are reported now, which may be ahead of the stored ones."""
-        return describe_faults(store, self._reported())
+        return describe_faults(store, self._reported_faults())
 
     async def work(self) -> None:
         store = self._writer.store
         complete = trio.current_time() >= self._settled_at_s
-        if (any(self._reported()) or len(store.table(PlannerFault))) and feature_level_of(store) >= ISOLATION_LEVEL:
+        if (any(self._reported_faults()) or len(store.table(PlannerFault))) and feature_level_of(
+            store
+        ) >= ISOLATION_LEVEL:
             await self._writer.commit(lambda draft: plan_faults(draft, self.current(draft.store), complete=complete))
 
-    def _reported(self) -> Iterator[Reported]:
+    def _reported_faults(self) -> Iterator[Reported]:
         for boundary in (*self._boundaries, *self._sessions.boundaries):
             for subject_id, error in boundary.faults.items():
                 yield "", ReportedFault(subject_id=subject_id, planner=boundary.planner, error=error)

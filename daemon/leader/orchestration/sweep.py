@@ -33,7 +33,7 @@ class Sweep:
     def step(self, now_unix_ms: int) -> list[str]:
         """Plans the next slice. If that would change objects, queues the slice and returns their names."""
         if self._next is None:
-            self._slices = self._sliced()
+            self._slices = self._scope_slices()
             self._next = next(self._slices)
         scope = self._next
         self._next = next(self._slices, None)
@@ -53,7 +53,7 @@ class Sweep:
             self._work_queue.add(scope)
         return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]
 
-    def _sliced(self) -> Iterator[Scope]:
+    def _scope_slices(self) -> Iterator[Scope]:
         scope = Scope(last=False)
         weight = 0
         for part, part_weight in self._parts():

@@ -18,7 +18,7 @@ CLOSED_PROBE_PORT = "probe port"  # tasks do not notice
 PATH_KINDS = (*FAILING_PATH_KINDS, CLOSED_PROBE_PORT)
 
 
-def merged(
+def merge_conditions(
     before: Collection[objects.NodeCondition],
     reported: Iterable[objects.NodeCondition],
     down: Collection[str],

@@ -8,7 +8,7 @@ from copy import deepcopy
 from functools import partial
 
 from daemon.leader.reports.address import note_address
-from daemon.leader.reports.conditions import merged
+from daemon.leader.reports.conditions import merge_conditions
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.leader.reports.trash import merge_replaced, merge_trash
 from daemon.leader.reports.volumes import merge_find, merge_report
@@ -154,7 +154,7 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
 
 def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_unix_ms: int) -> None:
     down = {other.meta.id for other in store.table(objects.Node).where(_is_down)} if report.conditions else set()
-    conditions = merged(node.conditions, report.conditions, down, now_unix_ms)
+    conditions = merge_conditions(node.conditions, report.conditions, down, now_unix_ms)
     del node.conditions[:]
     node.conditions.extend(conditions)
 

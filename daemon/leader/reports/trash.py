@@ -11,7 +11,7 @@ from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive
 from daemon.state.tenants import host_refusal
-from daemon.state.trash import edited, end_entry, entries_with_id, has_trash, new_record, put_in_trash
+from daemon.state.trash import editable_entry, end_entry, entries_with_id, has_trash, new_record, put_in_trash
 from proto.objects_pb2 import Meta, Mount, Node, Service, Task, Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.storage_pb2 import FoundVolume, Trashed, TrashReport, VolumeReport
@@ -80,7 +80,7 @@ def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
 
 def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
     """Starts the entry's time, now that its host is up and has the data, and gives up its copies."""
-    if (entry := edited(draft, stored)) is None:
+    if (entry := editable_entry(draft, stored)) is None:
         return
     volume = entry.volume
     entry.record.size_bytes = size_bytes

@@ -172,7 +172,7 @@ class LogWatch:
             lines.append(line)
             if log.more_at_hand:
                 continue
-            found, took_s = await trio.to_thread.run_sync(_matching, watched.matches, lines)
+            found, took_s = await trio.to_thread.run_sync(_match_lines, watched.matches, lines)
             now_s = clock.monotonic_s()
             now_unix_ms = clock.unix_ms()
             if log.gap_count > gap_count:
@@ -192,7 +192,7 @@ class LogWatch:
             await trio.sleep(max(self._throttled_until_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
 
 
-def _matching(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
+def _match_lines(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
     """Returns the matching (rule, line) pairs and the CPU seconds that matching took."""
     began_s = clock.thread_cpu_s()
     found = [(rule, line) for rule in rules for line in lines if rule.pattern.matches(line.text)]

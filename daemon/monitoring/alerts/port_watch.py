@@ -53,7 +53,7 @@ class PortWatch:
             routed = _routed_ports(item.frontend for _, item in self._view.items_of("frontend")) if ready else {}
             watched = [(task, ports) for task in ready if (ports := _declared_ports(task, routed))]
             found = await trio.to_thread.run_sync(self._read, watched) if watched else {}
-            self._troubles = {key: _after(self._troubles.get(key), waiting) for key, waiting in found.items()}
+            self._troubles = {key: _next_problem(self._troubles.get(key), waiting) for key, waiting in found.items()}
             self._poll_count += 1
 
     def _read(self, watched: Sequence[tuple[objects.Task, set[int]]]) -> dict[tuple[str, int], int | None]:
@@ -76,7 +76,7 @@ class PortWatch:
                 yield Symptom(alert=PORT_FAILING, subject_id=task.service_id, near=True)
 
 
-def _after(before: _PortProblem | None, waiting: int | None) -> _PortProblem:
+def _next_problem(before: _PortProblem | None, waiting: int | None) -> _PortProblem:
     lasts = before is not None and (waiting or 0) >= (before.waiting or 0)
     return _PortProblem(waiting, before.poll_count + 1 if before is not None and lasts else 1)
 

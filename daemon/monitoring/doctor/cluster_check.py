@@ -135,7 +135,7 @@ class ClusterCheck:
                     stub.Examine(doctor.ExamineRequest(), timeout=HOST_S_MAX)  # type: ignore[arg-type]
                 )
         except grpc.aio.AioRpcError as error:
-            answers[node.meta.id] = why(node, error)
+            answers[node.meta.id] = describe_no_answer(node, error)
             return
         ended = clock.unix_s()
         # Its clock was read at the end of its examination, somewhere before its answer arrived.
@@ -155,7 +155,7 @@ def _sample_hosts(nodes: Sequence[objects.Node], count: int) -> Sequence[objects
     return sorted(shuffled, key=lambda node: (not node.voter, not node.conditions and not node.state_message))[:count]
 
 
-def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
+def describe_no_answer(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
     """Returns why a host did not answer, phrased to follow its name."""
     if error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE):
         return f"does not answer at {host_port_text(node.address, node.api_port)}"
@@ -167,7 +167,7 @@ def why(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
 def single_host_reply(
     reply: doctor.ExamineReply, name: str, *, member: bool, why: doctor.Finding | None = None
 ) -> doctor.DoctorReply:
-    """Builds the reply of a host that cannot ask any other. `why` replaces the usual note."""
+    """Builds the reply of a host that cannot ask any other. `describe_no_answer` replaces the usual note."""
     found = [doctor.Finding(where=name)]
     found[0].MergeFrom(
         why

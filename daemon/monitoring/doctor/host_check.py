@@ -155,7 +155,7 @@ def alert_facts(context: HostContext) -> dict[str, Any]:
         "backup_problem": context.backups.current_problem() if context.backups is not None else "",
         "network_error": context.network_agent.error,
         "loops_failing": _loops_failing(context.leadership),
-        "background_loops_failing": background_loops.failing(),
+        "background_loops_failing": background_loops.failing_loops(),
         **_consensus_facts(context),
     }
 

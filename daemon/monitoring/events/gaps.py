@@ -29,7 +29,7 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
         archive.gap_opened = trio.Event()
         done = False
         with contextlib.suppress(Refused):
-            answered = [await _fill_from(voter, archive, node) for node in _others(voter)]
+            answered = [await _fill_from(voter, archive, node) for node in _other_voters(voter)]
             done = not await archive.gaps() or (all(answered) and backoff.delay >= CATCH_UP_S)
         if not archive.gap_opened.is_set():
             archive.backfill_tried.set()
@@ -39,7 +39,7 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
         await trio.sleep(0 if not archive.backfill_tried.is_set() else RETRY_S_MIN)
 
 
-def _others(voter: VoterContext) -> list[objects.Node]:
+def _other_voters(voter: VoterContext) -> list[objects.Node]:
     """Returns the other voters, the leader first."""
     status = voter.member.status()
     nodes = (voter.store.get(objects.Node, node_id) for node_id in status.voters if node_id != voter.identity.node_id)

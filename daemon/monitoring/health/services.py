@@ -20,7 +20,7 @@ from daemon.monitoring.health.routes import backend_causes, route_problems
 from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state import constraints
-from daemon.state.constraints import misfit
+from daemon.state.constraints import unfit_reason
 from daemon.state.dependencies import all_dependencies, waits_for
 from daemon.state.migrations import CANCELLED, is_cancelled, is_migration
 from daemon.state.primaries import primaries, why_without_primary
@@ -252,7 +252,7 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
         return
     needed = constraints.parse_all(service.spec.constraints)
     away = filter(None, map(context.node, context.away))
-    if hosts := [node for node in away if misfit(needed, service.meta.tenant, node) is None]:
+    if hosts := [node for node in away if unfit_reason(needed, service.meta.tenant, node) is None]:
         ids = [node.meta.id for node in hosts]
         named = names_text(sorted(node.meta.name for node in hosts), "hosts")
         yield Problem(
@@ -265,7 +265,7 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
             causes=host_causes(ids),
         )
     elif _has_clients(service) and all(
-        misfit(needed, service.meta.tenant, node) for node in context.store.table(objects.Node)
+        unfit_reason(needed, service.meta.tenant, node) for node in context.store.table(objects.Node)
     ):
         reason = f"it has no task, since no host meets its constraints ({', '.join(service.spec.constraints)})"
         advice = "give a host the labels that it needs, or change the service's constraints"

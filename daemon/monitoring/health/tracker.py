@@ -84,7 +84,7 @@ class HealthTracker:
         alerts = [alert for alert in self._store.table(Alert) if alert.state != Alert.STATE_RESOLVED]
         symptoms = self._symptoms()
         images = self._images()
-        due = self._due(complete) | symptoms.keys() | images.keys() | {alert.subject_id for alert in alerts}
+        due = self._due_subjects(complete) | symptoms.keys() | images.keys() | {alert.subject_id for alert in alerts}
         voters = self._voters()
         self._was_redundant |= len(voters) >= REDUNDANT_VOTERS_MIN
         context = HealthContext(
@@ -129,7 +129,7 @@ class HealthTracker:
             self.boundary.end_round()  # the leader's loop does that for its own tracker
         return Health(problems, frozenset(alert.subject_id for alert in alerts) - subjects.keys())
 
-    def _due(self, complete: bool) -> set[str]:
+    def _due_subjects(self, complete: bool) -> set[str]:
         store = self._store
         due = set(self._recheck_ids)
         batch = self._changes.take()
@@ -151,18 +151,18 @@ class HealthTracker:
 
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
         found: dict[str, list[tuple[str, Symptom]]] = {}
-        for node_id, symptoms in sorted(self._reported().items()):
+        for node_id, symptoms in sorted(self._reported_symptoms().items()):
             for symptom in symptoms if node_id in self._store.table(objects.Node) else ():
                 found.setdefault(symptom.subject_id or node_id, []).append((node_id, symptom))
         return found
 
-    def _reported(self) -> Mapping[str, Sequence[Symptom]]:
+    def _reported_symptoms(self) -> Mapping[str, Sequence[Symptom]]:
         return self.leading.sessions.symptoms if self.leading is not None else {}
 
     def _has_not_reported(self, alert: Alert) -> bool:
         """Returns whether the alert's host has not yet reported its symptoms to this leader."""
         node = self._store.table(objects.Node).unique("name", alert.node)
-        return node is not None and node.meta.id not in self._reported()
+        return node is not None and node.meta.id not in self._reported_symptoms()
 
     def _voters(self) -> dict[str, bool]:
         if self.leading is None:

@@ -112,7 +112,7 @@ class _Gathering:
 
         await ask_each(sorted(node_ids), one)
 
-    def _absent(self) -> list[str]:
+    def _absent_hosts(self) -> list[str]:
         """Returns the hosts that have a replicated summary and did not answer or were removed."""
         store = self._voter.store
         return sorted(
@@ -129,7 +129,7 @@ class _Gathering:
                         self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
                     return
 
-        await ask_each(self._absent(), one)
+        await ask_each(self._absent_hosts(), one)
 
     async def _fetch(self, node_id: str, about: str, request: history.ReadHostHistoryRequest) -> str:
         """Fetches and merges one host's data. Returns why that failed, or "" on success."""

@@ -203,12 +203,12 @@ class HistoryStore:
                         overlay_line(lines[key], newer, period)
                     else:
                         lines[key] = newer
-            yield from _within(lines.items(), span.start, until)
+            yield from _cut_lines(lines.items(), span.start, until)
         for period in reversed(self._periods(coarse, span)):
             if ranges := [(a, b) for a, b in rest if max(a, period.start) < min(b, period.end)]:
                 stored = list(self._stored(period, choice))
                 for start, end in ranges:
-                    yield from _within(stored, start, end)
+                    yield from _cut_lines(stored, start, end)
 
     def _periods(self, tier: Tier, span: Span) -> list[Span]:
         query = "SELECT start FROM periods WHERE width = ? AND start >= ? AND start < ? ORDER BY start"
@@ -242,7 +242,7 @@ class HistoryStore:
                 self._replay(database)
         except (sqlite3.Error, OSError) as error:
             self.close()
-            self._failed(error)
+            self._handle_failure(error)
         return self._database
 
     def _replay(self, database: sqlite3.Connection) -> None:
@@ -256,7 +256,7 @@ class HistoryStore:
         try:
             return database.execute(query, values).fetchall() if (database := self._connect()) else []
         except sqlite3.Error as error:
-            self._failed(error)
+            self._handle_failure(error)
             return []
 
     def _change(self, change: Callable[[sqlite3.Connection], object]) -> None:
@@ -267,9 +267,9 @@ class HistoryStore:
                     change(database)
                 self._last_logged_error = ""
         except sqlite3.Error as error:
-            self._failed(error)
+            self._handle_failure(error)
 
-    def _failed(self, error: Exception) -> None:
+    def _handle_failure(self, error: Exception) -> None:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGED:
             logger.warning("the history in %s is damaged (%s); starting a new one", self.path, error)
             self.delete()
@@ -296,7 +296,7 @@ def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Lin
         return {}
 
 
-def _within(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
+def _cut_lines(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
     for key, line in lines:
         if cut := {metric: piece for metric, series in line.items() if (piece := series.cut(start, end)).measured}:
             yield key, cut

@@ -84,7 +84,7 @@ class ListBuilder:
 
     # ---- which objects match --------------------------------------------------------------------------
 
-    def _named(self, kind: type[Any], query: Query) -> list[Any]:
+    def _matching_objects(self, kind: type[Any], query: Query) -> list[Any]:
         table = self.store.table(kind)
         found = filter(None, [table.get(query.id)]) if query.id else table
         return [stored for stored in found if query.app in ("", app_of(stored))]
@@ -100,7 +100,7 @@ class ListBuilder:
         found: list[Match] = []
         terms = search_terms(query)
         node_id = self._node_id(query)
-        async for node in Yielder(self._named(objects.Node, query)):
+        async for node in Yielder(self._matching_objects(objects.Node, query)):
             meta = node.meta
             if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
                 continue
@@ -112,14 +112,14 @@ class ListBuilder:
         terms = search_terms(query)
         return [
             (_key(app), partial(self._app_row, app))
-            async for app in Yielder(self._named(objects.App, query))
+            async for app in Yielder(self._matching_objects(objects.App, query))
             if contains_terms(terms, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
         ]
 
     async def _services(self, query: Query) -> list[Match]:
         found: list[Match] = []
         terms = search_terms(query)
-        async for service in Yielder(self._named(objects.Service, query)):
+        async for service in Yielder(self._matching_objects(objects.Service, query)):
             meta = service.meta
             if query.service not in ("", meta.name) or (query.problems and not self._has_problem(service)):
                 continue
@@ -135,7 +135,7 @@ class ListBuilder:
         found: list[Match] = []
         terms = search_terms(query)
         node_id = self._node_id(query)
-        async for volume in Yielder([*filter(is_listed, self._named(objects.Volume, query))]):
+        async for volume in Yielder([*filter(is_listed, self._matching_objects(objects.Volume, query))]):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue

@@ -8,7 +8,7 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
-from daemon.monitoring.webhooks.alerts_plan import due, plan_delivered, plan_notices
+from daemon.monitoring.webhooks.alerts_plan import due_messages, plan_delivered, plan_notices
 from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
 from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
@@ -58,7 +58,7 @@ class AlertSender:
             changed = self._changed.next
             repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
             repeat = repeats and trio.current_time() >= repeat_at_s
-            found = due(store, webhook, clock.unix_ms(), repeat)
+            found = due_messages(store, webhook, clock.unix_ms(), repeat)
             if found.messages:
                 if failure := await self._send_all(webhook, repeat):
                     await self._back_off(webhook, failure, failures)
@@ -82,7 +82,7 @@ class AlertSender:
                 store = await context.current_store()  # a leader that was replaced must not send it too
             except Refused as refused:
                 return DeliveryResult(refused.message, again=True)
-            waiting = due(store, webhook, clock.unix_ms(), repeat).messages
+            waiting = due_messages(store, webhook, clock.unix_ms(), repeat).messages
             message = next(
                 (message for message in waiting if not tried.issuperset(alert.meta.id for alert in message.alerts)),
                 None,

@@ -113,7 +113,7 @@ def _current_alert(store: Store, notice: Notice) -> Alert:
     return alert
 
 
-def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> DueMessages:
+def due_messages(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> DueMessages:
     """Returns one message for each group that has changed, and with `repeat` also for the others."""
     groups: dict[str, list[tuple[Notice, Alert]]] = defaultdict(list)
     for notice in store.table(Notice).by("webhook", webhook.meta.id):
@@ -142,14 +142,14 @@ def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) 
     messages.sort(
         key=lambda message: (not message.firing, message.severity, message.alerts[0].since_unix_ms, message.group)
     )
-    return DueMessages(_bundled(webhook, messages), min(waits_ms, default=None))
+    return DueMessages(_bundle_messages(webhook, messages), min(waits_ms, default=None))
 
 
 def _has_changed(notice: Notice, alert: Alert) -> bool:
     return not notice.sent_unix_ms or alert.state != Alert.STATE_FIRING or alert.severity > notice.alert.severity
 
 
-def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
+def _bundle_messages(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
     if webhook.type == Webhook.TYPE_ALERTMANAGER:
         size = ALERTMANAGER_GROUPS_MAX
         messages = sorted(messages, key=lambda message: bool(message.firing))
@@ -157,10 +157,10 @@ def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]
         return messages
     else:
         size = DIGEST_GROUPS_MAX
-    return [_joined(messages[start : start + size]) for start in range(0, len(messages), size)]
+    return [_join_messages(messages[start : start + size]) for start in range(0, len(messages), size)]
 
 
-def _joined(messages: Sequence[Message]) -> Message:
+def _join_messages(messages: Sequence[Message]) -> Message:
     return Message(
         [alert for message in messages for alert in message.firing],
         [alert for message in messages for alert in message.resolved],
@@ -189,7 +189,7 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
 
     A cluster-wide heartbeat ignores the alerts of apps, which would mask an outage of the cluster itself.
     """
-    for alert in _concerning(webhook, store.table(Alert)):
+    for alert in _alerts_for(webhook, store.table(Alert)):
         if alert.state == Alert.STATE_FIRING and not alert.silenced_by:
             return f"held back while the alert {name_of(alert)} fires"
     for notice in store.table(Notice):
@@ -201,7 +201,7 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
     return ""
 
 
-def _concerning(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
+def _alerts_for(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
     of_apps = webhook.confined or webhook.only_app
     found = (alert for alert in alerts if wants(webhook, alert) and (of_apps or not alert.app))
     return sorted(found, key=lambda alert: (alert.since_unix_ms, alert.meta.id))

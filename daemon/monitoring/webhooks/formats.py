@@ -17,7 +17,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.webhooks_pb2 import Webhook
 from spec.audit import record_fields
-from spec.webhook_bodies import TEXT, Placeholders, content_type, filled
+from spec.webhook_bodies import TEXT, Placeholders, content_type, render_body
 
 ALERTMANAGER_REPEAT_S = 60.0
 ALERTMANAGER_VALID_MS = 15 * 60_000  # outlasts an election, or a restart of the only host
@@ -71,12 +71,12 @@ def _no_mentions(text: str) -> str:
     return _MARKUP.sub("\\g<0>\u200b", text)
 
 
-def _plain(text: str) -> str:
+def _plain_line(text: str) -> str:
     """Returns the text as one line without markup, for Slack and compatible services."""
     return _no_mentions(html.escape(" ".join(text.splitlines()), quote=False))
 
 
-def _inert(text: str) -> str:
+def _disable_markup(text: str) -> str:
     """Disables markup for an unknown service, without HTML entities, which it might show literally."""
     return _LINK_OR_TAG.sub("<\u200b", _no_mentions(text))
 
@@ -85,7 +85,7 @@ def _utf16_units(text: str) -> int:
     return len(text.encode("utf-16-le")) // 2
 
 
-_SLACK = Style(4_000, _utf16_units, _plain)
+_SLACK = Style(4_000, _utf16_units, _plain_line)
 _DISCORD = Style(
     2_000,
     _utf16_units,
@@ -95,7 +95,7 @@ _DISCORD = Style(
 )
 _NTFY = Style(4_000, lambda text: len(text.encode()))  # from 4,096 bytes on, it becomes an attachment
 _TELEGRAM = Style(4_096, _utf16_units, _no_mentions)
-_TEMPLATE = Style(4_000, _utf16_units, _inert)
+_TEMPLATE = Style(4_000, _utf16_units, _disable_markup)
 
 
 def _as_json(url: str, body: object) -> Request:
@@ -106,7 +106,7 @@ def _json(message: Message, envelope: Envelope) -> Request:
     """Builds the JSON request. Chat services show `text`. The time is in the body so that the signature covers it."""
     names = [field.name for field in objects.Event.DESCRIPTOR.fields]
     body: dict[str, Any] = {
-        "text": "\n".join(map(_plain, message.lines())),
+        "text": "\n".join(map(_plain_line, message.lines())),
         "cluster": envelope.cluster,
         "events": [{name: getattr(event, name) for name in names} for event in message.events],
         "sent_unix_ms": envelope.now_unix_ms,
@@ -215,19 +215,19 @@ def _template(message: Message, envelope: Envelope) -> Request:
     message_id = message.id(envelope.webhook.meta.id)
     values = Placeholders(
         status=message.status,
-        title=_inert(message.title(envelope.cluster)),
+        title=_disable_markup(message.title(envelope.cluster)),
         text=text_of(message, _TEMPLATE),
         severity=message.severity,
         cluster=envelope.cluster,
         group=message.group or message_id,
         id=message_id,
         alert=first.meta.name,
-        subject=_inert(one_line(first.subject)),
+        subject=_disable_markup(one_line(first.subject)),
         app=first.app,
-        reason=_inert(one_line(first.reason)),
+        reason=_disable_markup(one_line(first.reason)),
         count=len(message.alerts or message.events),
     )
-    body = filled(envelope.template, envelope.headers, values).encode()
+    body = render_body(envelope.template, envelope.headers, values).encode()
     return Request(envelope.url, body, {"content-type": content_type(envelope.template, envelope.headers)})
 
 

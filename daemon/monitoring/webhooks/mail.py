@@ -147,12 +147,12 @@ def _run_session(connection: socket.socket, server: Server, mail: Mail) -> Deliv
                 return DeliveryResult(f"{host} {problem}")
             return _submit(session, host, mail)
         except _Declined as error:
-            return _declined(host, error.what, error.code, error.said)
+            return _declined_result(host, error.what, error.code, error.said)
         except smtplib.SMTPResponseException as error:
-            return _declined(host, "the session", error.smtp_code, error.smtp_error)
+            return _declined_result(host, "the session", error.smtp_code, error.smtp_error)
 
 
-def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
+def _declined_result(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
     text = said if isinstance(said, str) else said.decode(errors="replace")
     problem = f"{host} refuses {what} with status {code}" if code > 0 else f"{host} does not speak SMTP"
     return DeliveryResult(
@@ -193,5 +193,5 @@ def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
         session.sock.settimeout(QUIT_S_MAX)
         session.quit()
     if declined:
-        return _declined(host, ", ".join(declined), *min(declined.values()), partly=True)
+        return _declined_result(host, ", ".join(declined), *min(declined.values()), partly=True)
     return DeliveryResult(status=f"status {code}", said=reply_text.decode(errors="replace"))

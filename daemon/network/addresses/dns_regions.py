@@ -74,7 +74,7 @@ class OtherRegions:
                 self.needs_heartbeat = True
             elif region.state == Region.STATE_ANSWERING:
                 told = next((name.addresses for name in report.names if name.dns_name == self._dns_name), None)
-                addresses = _checked(report.ingress_addresses[:HOSTS_MAX] if told is None else told)
+                addresses = _valid_addresses(report.ingress_addresses[:HOSTS_MAX] if told is None else told)
                 self._peers[name] = _Peer(addresses if is_heard(region.meta.id) else None)
                 self.passive += [name] * (told is None)
                 self.needs_heartbeat |= report.unheard
@@ -88,7 +88,7 @@ class OtherRegions:
             return False
         if peer.note != frozenset(note):
             if peer.note is not None and note:
-                peer.addresses = _checked(sorted(note))
+                peer.addresses = _valid_addresses(sorted(note))
                 peer.dark = False
             peer.note = frozenset(note)
             peer.note_since_s = now_s
@@ -105,5 +105,5 @@ class OtherRegions:
             peer.note_since_s = now_s
 
 
-def _checked(texts: Iterable[str]) -> list[str]:
+def _valid_addresses(texts: Iterable[str]) -> list[str]:
     return usable_addresses(texts)[: 2 * HOSTS_MAX]

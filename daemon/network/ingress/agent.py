@@ -20,7 +20,7 @@ from daemon.node.host.conditions import PROXY
 from daemon.node.host.view import HostView
 from net.errors import NetworkError
 from net.probes.silent_hosts import SilentHosts
-from net.proxy.avoiding import avoiding
+from net.proxy.avoiding import avoid_silent_hosts
 from net.proxy.faults import PLANNER, ProxyPlanner
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.passwords.process import PasswordChecker
@@ -167,7 +167,7 @@ class ProxyAgent:
             if retry:
                 self._desired.retry()
             if (desired := self._desired.desired()) is not None:
-                desired = avoiding(desired, self._silent_hosts.node_ids)
+                desired = avoid_silent_hosts(desired, self._silent_hosts.node_ids)
             if (cluster := self._view.cluster) is not None:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
@@ -235,10 +235,10 @@ class ProxyAgent:
 
     async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         before = self._secrets.outdated()
-        wanted = await self._planned(desired, retry)
+        wanted = await self._plan_configuration(desired, retry)
         if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
             while await self._secrets.fetch():  # fetched secrets may reveal that more are needed
-                wanted = await self._planned(desired, retry)
+                wanted = await self._plan_configuration(desired, retry)
             self._fetch_backoff.record(succeeded=not self._secrets.outdated())
             self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
         self._secrets.forget_unneeded()
@@ -253,7 +253,7 @@ class ProxyAgent:
             await trio.to_thread.run_sync(remove_proxy, self._settings)
             await trio.to_thread.run_sync(self._secrets.save_copy)
 
-    async def _planned(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
+    async def _plan_configuration(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         self._secrets.needed = set()
         if desired is None:
             self._planner = self._new_planner()  # it holds secrets

@@ -12,7 +12,7 @@ from daemon.state import lookup
 from daemon.state.endpoints import frontend_of
 from daemon.state.tenants import isolated_tenants
 from net.addresses import ipv4_of
-from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World, within
+from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World, is_in_cidr
 from net.model import Frontend
 from net.policy import PROTOCOLS
 from proto import control_pb2 as control
@@ -131,7 +131,7 @@ def _by_address(store: Store, address: str) -> Party:
         if ours in (node.address, node.network.tunnel_address):
             return Party(HOST, node.address, f"host {node.meta.name}")
     for cluster in store.table(objects.Cluster) if store is not unfiltered(store) else ():
-        if within(ours, cluster.network.host_pool) or within(ours, cluster.network.vip_pool):
+        if is_in_cidr(ours, cluster.network.host_pool) or is_in_cidr(ours, cluster.network.vip_pool):
             raise hidden_address(address)
     return Party(OUTSIDE, address, address)
 

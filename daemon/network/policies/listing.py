@@ -20,7 +20,9 @@ DENIALS_MAX = 50  # of one policy
 
 def policy_views(store: Store, asked: str) -> list[control.PolicyView]:
     """Returns all policies, or the one named by `asked`, sorted by tenant and name. Raises Refused."""
-    views = sorted([*_applied(store), *_of_services(store)], key=lambda view: (_meta(view).tenant, _meta(view).name))
+    views = sorted(
+        [*_policy_views(store), *_of_services(store)], key=lambda view: (_meta(view).tenant, _meta(view).name)
+    )
     if not asked:
         return views
     own = [view for view in views if view.service and asked in (view.service, _meta(view).id)]
@@ -58,7 +60,7 @@ def _meta(view: control.PolicyView) -> objects.Meta:
     return view.policy.meta
 
 
-def _applied(store: Store) -> Iterator[control.PolicyView]:
+def _policy_views(store: Store) -> Iterator[control.PolicyView]:
     services = [(service, frontend_of(store, service)) for service in store.table(objects.Service)]
     known = [
         (f"{service.app}/{service.meta.name}", frontend_value(found))

@@ -19,7 +19,7 @@ from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import keys
 from daemon.node.identity.certificates import certificate_pem, load_certificate, validity_unix_ms
-from daemon.node.join_port.client import ask
+from daemon.node.join_port.client import request_join_port
 from daemon.state.rehearsal import is_rehearsal
 from proto.accounts_api_pb2 import AccountProof, ExchangeRequest, VoterAddress
 from proto.contexts_pb2 import GetContextReply, GetContextRequest
@@ -162,7 +162,7 @@ class Links:
         await call(link.channel.close(None))
 
     async def _open_link(self, region: Region, own: RegionTickets, address: VoterAddress) -> Link:
-        ca_pem, own_pem = await self._certified(region, own, address)
+        ca_pem, own_pem = await self._credentials_for(region, own, address)
         place = host_port_text(address.host, address.api_port)
         channel = self._voter.peers.foreign_channel(place, ca_pem, own_pem, own.key_pem, CONNECT_S_MAX)
         link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
@@ -172,7 +172,7 @@ class Links:
             await _probe(link, CONNECT_S_MAX)
         return link
 
-    async def _certified(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
+    async def _credentials_for(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
         """Returns the peer's CAs, and a client certificate from the newest of them."""
         ticket = own.ticket
         request_pem = keys.certificate_request_pem(keys.load_private_key(own.key_pem))
@@ -189,7 +189,9 @@ class Links:
 
         try:
             place = address.host, address.join_port
-            reply, greeting = await ask(*place, _cas(region), request, clock.unix_ms(), self._sockets, is_due)
+            reply, greeting = await request_join_port(
+                *place, _cas(region), request, clock.unix_ms(), self._sockets, is_due
+            )
         except Refused as refused:
             raise Refused(_join_port_problem(refused), Kind.UNAVAILABLE) from refused
         except UnicodeError:
@@ -249,7 +251,7 @@ def _endpoint(address: VoterAddress) -> str:
 
 
 def _join_port_problem(refused: Refused) -> str:
-    """Rewords an error of `ask`, whose messages are written for a joining host."""
+    """Rewords an error of `request_join_port`, whose messages are written for a joining host."""
     if isinstance(cause := refused.__cause__, OSError):
         return (cause.strerror or "it cannot be reached").lower()
     if refused.kind is Kind.DENIED:

@@ -31,7 +31,7 @@ CHECK_S_MAX = 60.0
 LINGER_S = 5.0  # a former peer is kept this long, so that it can learn why it was dropped (e.g. it was removed)
 
 
-async def _nothing(_node_ids: Collection[str]) -> None:
+async def _ignore(_node_ids: Collection[str]) -> None:
     pass
 
 
@@ -42,7 +42,7 @@ class TunnelAgent:
         self, identity: Identity, peer_addresses: PeerAddresses, open_tunnel: Callable[[], SiteTunnel]
     ) -> None:
         self.problem = ""  # why the tunnel is down; empty if it works
-        self.on_rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
+        self.on_rerouted: Callable[[Collection[str]], Awaitable[None]] = _ignore
         self._identity = identity
         self.peer_addresses = peer_addresses
         self._open_tunnel = open_tunnel

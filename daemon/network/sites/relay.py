@@ -25,7 +25,7 @@ def plan_relay(draft: Draft) -> None:
     nodes = store.table(objects.Node)
     for cluster in filter(is_stretched, store.table(objects.Cluster)):
         present = nodes.get(cluster.sites.relay_node_id)
-        drawbacks = partial(_drawbacks, _unreached(store))
+        drawbacks = partial(_drawbacks, _unreachable_hosts(store))
         if present is not None and present.public_address and not any(drawbacks(present)[:-1]):
             candidates = [present, *nodes.where(_is_preferred)]
         else:
@@ -41,7 +41,7 @@ def _is_preferred(node: objects.Node) -> bool:
     return bool(node.public_address) and node.meta.labels.get(RELAY_LABEL) == "true"
 
 
-def _unreached(store: Store) -> set[str]:
+def _unreachable_hosts(store: Store) -> set[str]:
     """Returns the ids of hosts that most private hosts fail to probe, for example because of a firewall."""
     nodes = store.table(objects.Node)
     votes = Counter(

@@ -23,7 +23,9 @@ logger = logging.getLogger(__name__)
 def roster_of(cluster_id: str, sites: objects.Sites | None, nodes: Iterable[objects.Node | None]) -> SiteRoster:
     """Builds a roster. Of two nodes with the same id, the later wins."""
     by_id = {node.meta.id: node for node in nodes if node is not None and sites is not None}
-    return SiteRoster(cluster_id=cluster_id, sites=sites, nodes=[_brief(by_id[node_id]) for node_id in sorted(by_id)])
+    return SiteRoster(
+        cluster_id=cluster_id, sites=sites, nodes=[_roster_entry(by_id[node_id]) for node_id in sorted(by_id)]
+    )
 
 
 def stored_roster(store: Store, own: objects.Node | None, cluster: objects.Cluster | None = None) -> SiteRoster:
@@ -41,7 +43,7 @@ def _has_vote(node: objects.Node) -> bool:
     return node.voter
 
 
-def _brief(node: objects.Node) -> objects.Node:
+def _roster_entry(node: objects.Node) -> objects.Node:
     return objects.Node(
         meta=objects.Meta(id=node.meta.id, name=node.meta.name, labels={ZONE_LABEL: zone_of(node)}),
         role=node.role,

@@ -76,7 +76,7 @@ class _Reader:
         for key, raw in content.items():
             if key not in fields:
                 self._unknown(table, key, f"{key!r} in [{table}]", fields)
-            value = self._typed(table, key, hints[key], raw)
+            value = self._convert_value(table, key, hints[key], raw)
             error = fields[key].metadata[CHECK](value)
             if error is not None:
                 self._fail(table, key, f"{key} in [{table}]: {error}")
@@ -86,7 +86,7 @@ class _Reader:
                 self._fail(table, "", f"{key} is missing in [[{table}]]")
         return kind(**values)
 
-    def _typed(self, table: str, key: str, kind: Any, raw: Any) -> Any:
+    def _convert_value(self, table: str, key: str, kind: Any, raw: Any) -> Any:
         if kind is int and isinstance(raw, int) and not isinstance(raw, bool):
             return raw
         if (kind is str and isinstance(raw, str)) or (kind is bool and isinstance(raw, bool)):

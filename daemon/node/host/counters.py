@@ -57,7 +57,7 @@ def read_host(config: Config) -> HostCounters:
     per_s = os.sysconf("SC_CLK_TCK")
     memory = kernel_text("/proc/meminfo")
     total, available, swap, swap_free = (
-        1024 * _after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")
+        1024 * _number_after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")
     )
     return HostCounters(
         cores=stat.count("\ncpu"),
@@ -67,8 +67,8 @@ def read_host(config: Config) -> HostCounters:
         swap_bytes=swap,
         swap_used_bytes=swap - swap_free,
         load=os.getloadavg(),
-        boot_unix_s=_after(stat, "btime "),
-        oom_kills=_after(kernel_text("/proc/vmstat"), "oom_kill "),
+        boot_unix_s=_number_after(stat, "btime "),
+        oom_kills=_number_after(kernel_text("/proc/vmstat"), "oom_kill "),
         interfaces=dict(uplinks(kernel_text("/proc/self/net/dev"), config.network.interface_prefix)),
         devices=dict(block_devices(kernel_text("/proc/diskstats"))),
         pressure=host_pressure(),
@@ -99,7 +99,7 @@ def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tupl
             )
 
 
-def _after(text: str, start: str) -> int:
+def _number_after(text: str, start: str) -> int:
     """Returns the first number on the line that begins with `start`, or 0."""
     fields = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
     return int(fields[0]) if fields and fields[0].isdecimal() else 0

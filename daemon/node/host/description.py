@@ -13,7 +13,7 @@ from net import features as network_features
 from net.overlay.host_addresses import host_addresses
 from proto import objects_pb2 as objects
 from proto.rules.levels import FEATURE_LEVEL
-from runtime.containerd.runtimes import installed
+from runtime.containerd.runtimes import installed_runtimes
 
 MEMORY_RESERVE_BYTES_MAX = 256 << 20  # for the kernel, containerd and fairwayd
 MEMORY_RESERVE_FRACTION = 1 / 20
@@ -48,8 +48,8 @@ def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription
         memory_bytes=memory_bytes,
         machine_cpu_millis=(os.cpu_count() or 0) * 1000,
         machine_memory_bytes=total_memory_bytes(root),
-        lacks=network_features.lacking(config.network.host_network_allowed),
-        runtimes=installed(config.containerd.runtimes),
+        lacks=network_features.missing_optional_features(config.network.host_network_allowed),
+        runtimes=installed_runtimes(config.containerd.runtimes),
         permissions=own_permissions(config),
         cgroup_version=cgroup_version(root),
         feature_level=FEATURE_LEVEL,

@@ -139,7 +139,7 @@ def clock_unsynchronised() -> bool:
     return bool(state == _TIME_ERROR)
 
 
-def forwarding() -> bool:
+def is_forwarding() -> bool:
     """Returns whether the kernel forwards IPv4 packets."""
     return text_or_empty("/proc/sys/net/ipv4/ip_forward").strip() != "0"
 
@@ -169,8 +169,8 @@ def pressure() -> Readings:
     available, total = memory_bytes()
     return Readings(
         memory_available=available / total if total else 1.0,
-        memory_stalled=stalled(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
-        cpu_stalled=stalled(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
+        memory_stalled=stall_fraction(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
+        cpu_stalled=stall_fraction(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
         pids_used=_threads_used(),
     )
 
@@ -187,7 +187,7 @@ def write_error(folder: Path) -> str:
     return ""
 
 
-def stalled(text: str, line: str, window: str) -> float:
+def stall_fraction(text: str, line: str, window: str) -> float:
     """Parses the fraction of time stalled from a /proc/pressure file. Returns 0 if the value is missing."""
     for fields in map(str.split, text.splitlines()):
         if fields and fields[0] == line:

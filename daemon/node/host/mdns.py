@@ -21,7 +21,7 @@ _LISTEN_S = 1.5  # a responder waits a second before it repeats an answer
 logging.getLogger("zeroconf").setLevel(logging.ERROR)
 
 
-def ask(version: int, address: str) -> list[tuple[str, int]]:
+def query_join_ports(version: int, address: str) -> list[tuple[str, int]]:
     """Returns the join ports announced over IP `version` on the interface of `address`, or on all. Raises OSError."""
     names: set[str] = set()
     with contextlib.closing(_open(version, address)) as mdns:

@@ -15,7 +15,7 @@ from daemon.node.identity.network_settings import VXLAN_PORT
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import KernelError
 from net.model import PROBE_PORT
-from net.neighbours.firewalls import closed_inputs, locked
+from net.neighbours.firewalls import closed_inputs, locked_tables
 from net.neighbours.networks import host_networks
 from net.neighbours.port_owners import own_sockets
 from net.neighbours.programs import Program, other_programs
@@ -51,8 +51,8 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
     try:
         networks = host_networks(config.network.interface_prefix)
         taken = () if pools else own_ports_taken(config)
-        of_metrics = _taken(config, {("tcp", metrics_port(config))})
-        locked_firewalls = locked(config.network.interface_prefix)
+        of_metrics = _taken_ports(config, {("tcp", metrics_port(config))})
+        locked_firewalls = locked_tables(config.network.interface_prefix)
         inputs = closed_inputs(config.network.interface_prefix)
         programs = other_programs(config.network.interface_prefix)
         owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
@@ -96,10 +96,10 @@ def own_ports(config: Config) -> set[tuple[str, int]]:
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:
     """Returns the ports that fairwayd needs and others use, as in "7443/tcp (nginx)". Raises KernelError."""
-    return _taken(config, own_ports(config))
+    return _taken_ports(config, own_ports(config))
 
 
-def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
+def _taken_ports(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
     own = own_sockets()  # still open from a cluster membership that is just ending
     found = [
         listener

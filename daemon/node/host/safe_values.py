@@ -17,7 +17,9 @@ class SafeValues:
         self.boundary = FaultBoundary(planner)
 
     def frontend(self, frontend: objects.Frontend) -> model.Frontend:
-        return self.boundary.plan(frontend.service_id, lambda: frontend_value(frontend), lambda: _bare(frontend))
+        return self.boundary.plan(
+            frontend.service_id, lambda: frontend_value(frontend), lambda: _bare_frontend(frontend)
+        )
 
     def policy(self, policy: objects.Policy) -> Policy:
         def closed() -> Policy:
@@ -38,7 +40,7 @@ class SafeValues:
         )
 
 
-def _bare(frontend: objects.Frontend) -> model.Frontend:
+def _bare_frontend(frontend: objects.Frontend) -> model.Frontend:
     """Returns a frontend without address or ports, which policies still select."""
     own = Selector(frontend.tenant, frontend.app, frontend.service)
     return model.Frontend(

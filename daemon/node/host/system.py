@@ -105,7 +105,9 @@ class System:
 
     def containers_lack(self) -> tuple[str, ...]:
         """Returns the missing features that only some containers need."""
-        return runtime_features.lacking(self._config.containerd.user_ids_first, self._config.storage.volumes_folder)
+        return runtime_features.missing_optional_features(
+            self._config.containerd.user_ids_first, self._config.storage.volumes_folder
+        )
 
     def networks(self) -> list[HostNetwork]:
         return host_networks(self._prefix)
@@ -174,7 +176,7 @@ class System:
             filters=other_filters(),
             blocking_firewalls=in_the_way(self._prefix),
             other_programs=programs.find_other_programs(self._config, pools),
-            forwarding=facts.forwarding(),
+            forwarding=facts.is_forwarding(),
             clock_unsynchronised=facts.clock_unsynchronised(),
             restic_missing=shutil.which("restic") is None,
             proxy_error=facts.proxy_error(program_of(self._config.proxy.program)),

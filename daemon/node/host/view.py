@@ -135,7 +135,7 @@ class HostView:
         """Returns the revision from which no load balancer gets the task, or None while one may."""
         return self._withdrawn_at.get(task_id)
 
-    def _of(self, kind: str) -> Iterator[HostItem]:
+    def _items_of_kind(self, kind: str) -> Iterator[HostItem]:
         return (item for _, item in self.items_of(kind))
 
     def items_of(self, kind: str) -> Iterator[tuple[str, HostItem]]:
@@ -166,7 +166,7 @@ class HostView:
 
     @property
     def cluster(self) -> Cluster | None:
-        return next((item.cluster for item in self._of("cluster")), None)
+        return next((item.cluster for item in self._items_of_kind("cluster")), None)
 
     @property
     def has_trash(self) -> bool:
@@ -175,7 +175,7 @@ class HostView:
 
     @property
     def nodes(self) -> list[Node]:
-        return [item.node for item in self._of("node")]
+        return [item.node for item in self._items_of_kind("node")]
 
     def node(self, node_id: str) -> Node | None:
         item = self.item(f"node/{node_id}")
@@ -189,7 +189,7 @@ class HostView:
         if self._by_app_version != self.version("frontend"):
             self._by_app_version = self.version("frontend")
             self._by_app = {}
-            for item in self._of("frontend"):
+            for item in self._items_of_kind("frontend"):
                 self._by_app.setdefault((item.frontend.tenant, item.frontend.app), []).append(item.frontend)
         return self._by_app.get((tenant, app), [])
 
@@ -199,7 +199,7 @@ class HostView:
 
     @property
     def tasks(self) -> list[Task]:
-        return [item.task for item in self._of("task")]
+        return [item.task for item in self._items_of_kind("task")]
 
     def keeps_log(self, task_id: str) -> bool:
         """Returns whether the cluster still remembers this task of this host, so that its log must be kept."""
@@ -207,7 +207,7 @@ class HostView:
 
     @property
     def volumes(self) -> list[Volume]:
-        return [item.volume for item in self._of("volume")]
+        return [item.volume for item in self._items_of_kind("volume")]
 
     def volume(self, volume_id: str) -> Volume | None:
         item = self.item(f"volume/{volume_id}")
@@ -216,12 +216,12 @@ class HostView:
     @property
     def copies(self) -> list[Volume]:
         """Returns the volumes of other hosts that this one has a copy of."""
-        return [item.volume for item in self._of("copy")]
+        return [item.volume for item in self._items_of_kind("copy")]
 
     @property
     def sought(self) -> list[Volume]:
         """Returns the volumes whose data the cluster is searching for, with only their names and ids."""
-        return [item.volume for item in self._of("sought") if item.volume.HasField("search")]
+        return [item.volume for item in self._items_of_kind("sought") if item.volume.HasField("search")]
 
     @property
     def used_volume_ids(self) -> set[str]:
@@ -234,19 +234,19 @@ class HostView:
     @property
     def kept_volume_ids(self) -> set[str]:
         """Returns the ids of all pool folders that the cluster needs."""
-        return self.used_volume_ids | {item.volume.meta.id for item in self._of("sought")}
+        return self.used_volume_ids | {item.volume.meta.id for item in self._items_of_kind("sought")}
 
     def kept_volumes(self, folders: Iterable[LocalVolume]) -> set[str]:
         """Returns `kept_volume_ids` plus the ids of those `folders` that may hold missing data.
 
         These match by name, since a volume that was removed and recreated after a backup has another id.
         """
-        names = {(item.volume.app, item.volume.meta.name) for item in self._of("sought")}
+        names = {(item.volume.app, item.volume.meta.name) for item in self._items_of_kind("sought")}
         return self.kept_volume_ids | {folder.id for folder in folders if (folder.app, folder.name) in names}
 
     @property
     def images(self) -> list[Image]:
-        return [item.image for item in self._of("image")]
+        return [item.image for item in self._items_of_kind("image")]
 
     def to_state(self) -> HostState:
         """Returns the view as one complete state, with the endpoints as the leader sent them."""

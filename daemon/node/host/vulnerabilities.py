@@ -45,7 +45,7 @@ def known_vulnerabilities(program: str, version_text: str) -> list[Finding]:
         return []
     version = (int(match[1]), int(match[2]), int(match[3]))
     open_ones = [
-        hole for hole in _VULNERABILITIES if hole.program == program and not _fixed(hole, version, version_text)
+        hole for hole in _VULNERABILITIES if hole.program == program and not _is_fixed(hole, version, version_text)
     ]
     if not open_ones:
         return []
@@ -64,7 +64,7 @@ def known_vulnerabilities(program: str, version_text: str) -> list[Finding]:
     ]
 
 
-def _fixed(hole: _Vulnerability, version: tuple[int, int, int], version_text: str) -> bool:
+def _is_fixed(hole: _Vulnerability, version: tuple[int, int, int], version_text: str) -> bool:
     for release, update in hole.debian:
         if any(found[1] == release and int(found[2]) >= update for found in _DEBIAN.finditer(version_text)):
             return True

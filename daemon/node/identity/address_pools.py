@@ -51,14 +51,14 @@ def free_pools(host_pool: str, vip_pool: str, reached: Collection[RoutedNetwork]
 
 def cut_off(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network inside a pool, which the host could no longer reach."""
-    for network, pool in _overlapping(pools, reached):
+    for network, pool in _overlapping_routes(pools, reached):
         if IPv4Network(network.cidr).subnet_of(pool):
             yield network, str(pool)
 
 
 def partly_hidden(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network larger than a pool, which would hide a part of it."""
-    for network, pool in _overlapping(pools, reached):
+    for network, pool in _overlapping_routes(pools, reached):
         if not IPv4Network(network.cidr).subnet_of(pool):
             yield network, str(pool)
 
@@ -68,7 +68,7 @@ def network_text(network: RoutedNetwork) -> str:
     return f"{network.cidr} ({network.device})" if network.device else network.cidr
 
 
-def _overlapping(
+def _overlapping_routes(
     pools: Collection[str], reached: Collection[RoutedNetwork]
 ) -> Iterator[tuple[RoutedNetwork, IPv4Network]]:
     known = [IPv4Network(pool) for pool in pools if pool]

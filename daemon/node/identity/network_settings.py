@@ -56,7 +56,7 @@ def complete(
         wireguard_port=chosen.wireguard_port,
         ipv6_prefix=_ipv6_prefix(chosen.ipv6_prefix or unique_local_prefix(cluster_id)),
     )
-    trusted = [_trusted(text) for text in chosen.trusted_cidrs[: _TRUSTED_MAX + 1]]
+    trusted = [_parse_trusted_source(text) for text in chosen.trusted_cidrs[: _TRUSTED_MAX + 1]]
     settings.trusted_cidrs.extend(str(network) for network in trusted)
     _check_numbers(settings, host_pool)
     for (what, one), (other_what, other) in combinations(
@@ -140,7 +140,7 @@ def _ipv6_prefix(text: str) -> str:
     return str(network)
 
 
-def _trusted(text: str) -> IpNetwork:
+def _parse_trusted_source(text: str) -> IpNetwork:
     try:
         return parse_network(text)
     except ValueError as error:

@@ -13,7 +13,7 @@ from daemon.node.identity import certificates
 from daemon.node.join_port.frames import REPLY_BYTES_MAX, FrameError, receive_frame, send_frame
 from daemon.node.rpc.errors import removed_refusal
 from proto import host_pb2
-from proto.formats.authorities import issuer_among, verified
+from proto.formats.authorities import issuer_among, verified_cas
 from proto.process.sockets import Sockets
 from proto.rules.addresses import host_port_text
 
@@ -25,7 +25,7 @@ class NoLeaderYet(Refused):
     """The cluster has answered, but has no leader to decide."""
 
 
-async def ask(
+async def request_join_port(
     host: str,
     port: int,
     known: Collection[bytes],
@@ -100,7 +100,7 @@ async def _handshake(
 
 def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[bytes]) -> list[x509.Certificate]:
     try:
-        cas = verified(greeting, known)
+        cas = verified_cas(greeting, known)
     except ValueError as error:
         raise Refused(f"{place} sent no CA certificate; is this a join port?", Kind.UNAVAILABLE) from error
     if not cas:

@@ -37,14 +37,14 @@ def notify(state: str, *files: int) -> bool:
     return True
 
 
-def booted() -> bool:
+def booted_with_systemd() -> bool:
     """Returns whether this host was booted with systemd (sd_booted(3))."""
     return Path("/run/systemd/system").is_dir()
 
 
 async def is_shutting_down() -> bool:
     """Returns whether systemd reports that the host is shutting down, or False if unknown."""
-    if booted():
+    if booted_with_systemd():
         with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
             asked = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
             return asked.stdout.strip() == b"stopping"
@@ -65,7 +65,9 @@ class DescriptorStore:
     """
 
     def __init__(self) -> None:
-        self._kept: dict[str, int] = _inherited()  # name -> descriptor of this process; -1: systemd alone has it
+        self._kept: dict[str, int] = (
+            _inherited_descriptors()
+        )  # name -> descriptor of this process; -1: systemd alone has it
 
     def keep(self, name: str, file: int) -> None:
         # Without FDPOLL=0, systemd would close a FIFO once all writers have, which is just when it is needed.
@@ -85,7 +87,7 @@ class DescriptorStore:
         return self._kept.keys()
 
 
-def _inherited() -> dict[str, int]:
+def _inherited_descriptors() -> dict[str, int]:
     """Returns the descriptors that systemd passed to this process, and hides them from its children."""
     count = os.environ.pop("LISTEN_FDS", "")
     names = os.environ.pop("LISTEN_FDNAMES", "")

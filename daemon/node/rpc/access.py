@@ -56,7 +56,7 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: Acce
     if standing.trust is not None and caller.peer is not None and caller.certificate is not None:
         is_node = caller.peer.kind is PeerKind.NODE
         caller = replace(caller, open_calls=standing.trust.admit(path, caller.certificate, is_node=is_node))
-    who = _who(caller, standing)
+    who = _caller_role(caller, standing)
     tenant = metadata_of(context, TENANT)
     if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
         origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
@@ -92,7 +92,7 @@ def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -
     return replace(caller, region=region) if (region := metadata_of(context, REGION)) else caller
 
 
-def _who(caller: Caller, standing: AccessContext) -> Who:
+def _caller_role(caller: Caller, standing: AccessContext) -> Who:
     if caller.peer is None:
         return Who.ROOT if standing.votes else Who.ROOT_OF_WORKER
     if caller.peer.kind is not PeerKind.NODE:
@@ -143,10 +143,10 @@ class Gate(grpc.aio.ServerInterceptor):
         path: str = handler_call_details.method  # type: ignore[assignment, attr-defined, unused-ignore]
         kind = f"{_STREAM[handler.request_streaming]}_{_STREAM[handler.response_streaming]}"
         factory: Callable[..., Any] = getattr(grpc, f"{kind}_rpc_method_handler")
-        guarded = self._guarded(path, getattr(handler, kind))
+        guarded = self._with_access_check(path, getattr(handler, kind))
         return factory(guarded, handler.request_deserializer, handler.response_serializer)
 
-    def _guarded(self, path: str, serve: Callable[..., Any]) -> Callable[..., Any]:
+    def _with_access_check(self, path: str, serve: Callable[..., Any]) -> Callable[..., Any]:
         async def answer(request: Any, context: Any) -> Any:
             await self._enter(path, context)
             return await serve(request, context)

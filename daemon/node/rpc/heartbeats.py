@@ -46,7 +46,7 @@ def lengthened_heartbeat_ms(host_count: int) -> int:
 
 
 def write_heartbeat(key: bytes, node_id: str, pulse: HeartbeatDatagram) -> bytes:
-    return _signed(key, b"pulse", _HEARTBEAT.pack(*pulse) + node_id.encode())
+    return _sign(key, b"pulse", _HEARTBEAT.pack(*pulse) + node_id.encode())
 
 
 def sender_of(data: bytes) -> str:
@@ -60,7 +60,7 @@ def read_heartbeat(key: bytes, data: bytes) -> HeartbeatDatagram | None:
 
 
 def write_answer(key: bytes, answer: Answer) -> bytes:
-    return _signed(key, b"answer", _ANSWER.pack(*answer))
+    return _sign(key, b"answer", _ANSWER.pack(*answer))
 
 
 def read_answer(key: bytes, data: bytes) -> Answer | None:
@@ -68,10 +68,10 @@ def read_answer(key: bytes, data: bytes) -> Answer | None:
     return Answer(*_ANSWER.unpack_from(data)) if _is_signed(key, b"answer", data) else None
 
 
-def _signed(key: bytes, kind: bytes, content: bytes) -> bytes:
+def _sign(key: bytes, kind: bytes, content: bytes) -> bytes:
     return content + hashlib.blake2s(content, key=key, person=kind, digest_size=_SIGNATURE_BYTES).digest()
 
 
 def _is_signed(key: bytes, kind: bytes, data: bytes) -> bool:
     content = data[:-_SIGNATURE_BYTES]
-    return len(content) >= _HEARTBEAT.size and hmac.compare_digest(data, _signed(key, kind, content))
+    return len(content) >= _HEARTBEAT.size and hmac.compare_digest(data, _sign(key, kind, content))

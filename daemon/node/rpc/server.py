@@ -54,7 +54,7 @@ async def unix_server(
         raise Refused(f"cannot listen on {path}: {error}", Kind.NOT_POSSIBLE) from error
     finally:
         os.umask(before)
-    async with _serving(server):
+    async with _stopping_on_exit(server):
         yield
 
 
@@ -85,7 +85,7 @@ async def port_server(
             f"cannot listen on {where}: {error}; free the port or set another in [api] port",
             Kind.NOT_POSSIBLE,
         ) from error
-    async with _serving(server):
+    async with _stopping_on_exit(server):
         yield
 
 
@@ -102,7 +102,7 @@ async def _server(gate: Gate, handlers: Sequence[grpc.GenericRpcHandler], names:
 
 
 @contextlib.asynccontextmanager
-async def _serving(server: grpc.aio.Server) -> AsyncIterator[None]:
+async def _stopping_on_exit(server: grpc.aio.Server) -> AsyncIterator[None]:
     try:
         yield
     finally:

@@ -16,7 +16,7 @@ from daemon.node.identity.identity import Identity, KnownNode, Membership, load_
 from daemon.node.identity.keys import certificate_request_pem
 from daemon.node.identity.node_names import labels_error, node_name_error, node_name_from_hostname
 from daemon.node.identity.site_key import public_site_key
-from daemon.node.join_port.client import NoLeaderYet, ask
+from daemon.node.join_port.client import NoLeaderYet, request_join_port
 from proto import control_pb2, host_pb2
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, bundle_of, fingerprints
@@ -49,7 +49,7 @@ async def join_cluster(
     until_s = trio.current_time() + ELECTION_WAIT_S_MAX
     while True:
         try:
-            reply, greeting = await ask(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
+            reply, greeting = await request_join_port(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
             break
         except NoLeaderYet:
             if trio.current_time() >= until_s:
@@ -90,7 +90,9 @@ async def renew_by_join_port(
         message = host_pb2.JoinRequest(certificate_request_pem=request.request_pem, name=identity.membership.node_name)
         address = address_of(node.node_id, node.address)
         try:
-            reply, _ = await ask(address, node.join_port or usual_port, trusted, message, now_unix_ms, sockets)
+            reply, _ = await request_join_port(
+                address, node.join_port or usual_port, trusted, message, now_unix_ms, sockets
+            )
         except Refused as refused:
             problem = refused
             continue
@@ -103,7 +105,7 @@ async def fetch_ca_fingerprints(
 ) -> list[bytes]:
     """Returns the fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
     known, request = [tokens.parse(token).ca_sha256], host_pb2.JoinRequest()
-    _, greeting = await ask(
+    _, greeting = await request_join_port(
         *parse_host_port(address, usual_port), known, request, now_unix_ms, sockets, lambda _: False
     )
     return all_fingerprints(greeting)

@@ -17,7 +17,7 @@ from daemon.network.sites.peer_addresses import PeerAddresses
 from daemon.node.errors import Refused
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import certificate_request_pem
-from daemon.node.join_port.client import ask
+from daemon.node.join_port.client import request_join_port
 from daemon.node.rpc.errors import is_removal
 from daemon.operations.address_search import TRY_S_MAX
 from proto import objects_pb2 as objects
@@ -93,7 +93,9 @@ class RosterClient:
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
         try:
             known = fingerprints(identity.ca_pem)
-            reply, _ = await ask(address, port, known, request, clock.unix_ms(), self._sockets, node_ids=node_ids)
+            reply, _ = await request_join_port(
+                address, port, known, request, clock.unix_ms(), self._sockets, node_ids=node_ids
+            )
         except Refused as refused:
             if is_removal(refused):
                 self._removed()

@@ -64,7 +64,7 @@ class RotationAgent:
             self._wake.set()
 
     async def check_rotation(self, request: CheckRotationRequest, _caller: Caller) -> CheckRotationReply:
-        return CheckRotationReply(pending=self._pending(request))
+        return CheckRotationReply(pending=self._pending_work(request))
 
     async def follow_cas(self) -> None:
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
@@ -163,7 +163,7 @@ class RotationAgent:
         lacks = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
         return lacks and cluster.feature_level >= ACCESS_LEVEL
 
-    def _pending(self, asked: CheckRotationRequest) -> str:
+    def _pending_work(self, asked: CheckRotationRequest) -> str:
         cluster = self.view.cluster
         node = self.view.node(self._identity.node_id)
         if cluster is None or node is None or _step(cluster.rotation) != _step(asked):

@@ -12,7 +12,7 @@ import trio
 from daemon.node.errors import Refused
 from daemon.node.identity.identity import Identity, KnownNode
 from daemon.node.identity.keys import certificate_request_pem
-from daemon.node.join_port.client import ask
+from daemon.node.join_port.client import request_join_port
 from daemon.node.rpc.errors import is_removal
 from daemon.node.rpc.peers import Peers
 from daemon.operations.join.client import known_node
@@ -86,7 +86,9 @@ class CatchUp:
         known = fingerprints(identity.ca_pem)
         try:
             with trio.fail_after(ASK_S_MAX):
-                reply, greeting = await ask(*place, known, request, clock.unix_ms(), self._sockets, self._is_behind)
+                reply, greeting = await request_join_port(
+                    *place, known, request, clock.unix_ms(), self._sockets, self._is_behind
+                )
             if reply.certificate_pem and not others.cancel_called:
                 # Calls that began here under the old CA get no time to finish: they could now be forwarded.
                 self._follower.trust(bundle_of(greeting), 0)

@@ -50,7 +50,7 @@ class RotationController:
         if not is_running(rotation) or _step_of(rotation) != self._step:
             return []
         hosts: dict[str, list[str]] = {}
-        for node in self._awaited(rotation):
+        for node in self._awaited_nodes(rotation):
             if pending := self._pending.get(node.meta.id):
                 hosts.setdefault(pending, []).append(node.meta.name)
         lines = (f"{names_text(sorted(names), 'hosts', NAMES_MAX)}: {pending}" for pending, names in hosts.items())
@@ -68,9 +68,9 @@ class RotationController:
             self._problem = ""
         limiter = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
         async with trio.open_nursery() as nursery:
-            for node in self._awaited(rotation):
+            for node in self._awaited_nodes(rotation):
                 nursery.start_soon(self._ask, node, limiter)
-        if self._awaited(rotation):
+        if self._awaited_nodes(rotation):
             self._settled_s = None
             return CLOSE_POLL_S
         if self._settled_s is None:
@@ -89,7 +89,7 @@ class RotationController:
             return
         plan_next_phase(draft, self._voter.identity)
 
-    def _awaited(self, rotation: Rotation) -> list[objects.Node]:
+    def _awaited_nodes(self, rotation: Rotation) -> list[objects.Node]:
         nodes = self._voter.store.table(objects.Node)
         return [node for node in nodes if not is_absent(node, rotation) and self._pending.get(node.meta.id) != ""]
 

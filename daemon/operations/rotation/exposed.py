@@ -55,7 +55,7 @@ SEALED = {
 }
 
 
-def exposed(store: Store, before_unix_ms: int, now_unix_ms: int) -> list[Exposed]:
+def exposed_objects(store: Store, before_unix_ms: int, now_unix_ms: int) -> list[Exposed]:
     """Lists the exposed objects. Those newer than `before_unix_ms` count only if they grant access: the thief may
     have created them."""
     found = []

@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 
 from daemon.node.config.sections import DEFAULT_PATH, Config, HostConfig
-from daemon.node.process.systemd import booted
+from daemon.node.process.systemd import booted_with_systemd
 from daemon.operations.upgrade.package import run
 from proto import control_pb2, control_pb2_grpc
 
@@ -60,7 +60,7 @@ def restart(process: Process, stop_s_max: float) -> None:
             if process.alive():
                 signal.pidfd_send_signal(handle.fileno(), number)
                 select.select([handle], [], [], seconds_max)
-    if booted():  # systemd does not restart it after one particular exit status
+    if booted_with_systemd():  # systemd does not restart it after one particular exit status
         run("fairwayd cannot be started", "systemctl", "start", "--no-block", "fairwayd.service")
 
 

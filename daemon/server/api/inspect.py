@@ -27,7 +27,7 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
     if row is None:
         raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(STORED_BY_NAME))}")
     find = _FINDERS.get(row.word)
-    found = list(find(store, request.name) if find is not None else _named(store, row.plural, request.name))
+    found = list(find(store, request.name) if find is not None else _matching_objects(store, row.plural, request.name))
     if not found and (request.name or find is not None):
         raise Refused(f"there is no {request.kind} {request.name!r}", Kind.NOT_FOUND)
     reply = control.InspectReply()
@@ -39,7 +39,7 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
     return reply
 
 
-def _named(store: Store, table: str, name: str) -> Iterable[Message]:
+def _matching_objects(store: Store, table: str, name: str) -> Iterable[Message]:
     """Returns the objects that match by id, NAME, APP/NAME, or the name that other apps' Compose files use."""
     kind = kind_of_table(table)
     assert kind is not None, table

@@ -67,7 +67,7 @@ class LogRelay:
         found = self._find(targets)
         tasks = found[-TASKS_MAX:]
         if log_search.is_asked(self._request.search):
-            self._search = await _checked(self._request)
+            self._search = await _compile_search(self._request)
             if len(found) > TASKS_MAX:
                 message = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
                 await self._send(self._notice(found[0], message, incomplete=True))
@@ -236,7 +236,7 @@ class LogRelay:
             held.callback(calling.cancel)
             while (chunk := await call(calling.read())) is not grpc.aio.EOF:
                 heard = True
-                lines = await self._searched(chunk, node)
+                lines = await self._filter_lines(chunk, node)
                 if not ask.search.newest_first:
                     lines = [line for line in lines if place.is_new(line)]
                 if chunk.scanned_unix_ns:
@@ -252,18 +252,18 @@ class LogRelay:
             return refused, heard
         except grpc.aio.AioRpcError as error:
             answer = refusal(error, "the call failed")
-            return self._lost(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
+            return self._lost_host_refusal(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
         except ConnectionAbortedError as error:
-            return self._lost(task, str(error)), heard
+            return self._lost_host_refusal(task, str(error)), heard
         finally:
             held.close()
         return None, heard
 
-    def _lost(self, task: objects.Task, reason: str) -> Refused:
+    def _lost_host_refusal(self, task: objects.Task, reason: str) -> Refused:
         name = self._context.node_name(task.node_id)
         return Refused(f"the log ends here: host {name} does not answer: {reason}", Kind.UNAVAILABLE)
 
-    async def _searched(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
+    async def _filter_lines(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
         """Filters the lines here if an older host sent them all. Raises Refused if that is not possible."""
         search = self._search
         if search is None or chunk.searched:
@@ -273,9 +273,9 @@ class LogRelay:
         return await trio.to_thread.run_sync(lambda: [line for line in chunk.lines if search.has_fields(line.text)])
 
 
-async def _checked(request: control.LogsRequest) -> log_search.Search:
+async def _compile_search(request: control.LogsRequest) -> log_search.Search:
     try:
-        return await trio.to_thread.run_sync(lambda: log_search.checked(request.search, follow=request.follow))
+        return await trio.to_thread.run_sync(lambda: log_search.compile_search(request.search, follow=request.follow))
     except ValueError as error:
         raise Refused(str(error)) from None
 

@@ -40,7 +40,7 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
             await answer(lines, step.scanned_unix_ns)
 
     async def keep_alive() -> None:
-        while not await _within(HEARTBEAT_S, over):
+        while not await _wait_for_event(HEARTBEAT_S, over):
             await answer([])
 
     over = trio.Event()
@@ -59,7 +59,7 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
         raise refused
 
 
-async def _within(wait_s: float, event: trio.Event) -> bool:
+async def _wait_for_event(wait_s: float, event: trio.Event) -> bool:
     with trio.move_on_after(wait_s):
         await event.wait()
     return event.is_set()

@@ -52,5 +52,5 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     agent.disk_guard,
     access.oidc,
     network.regions,  # after accounts, which ends the streams that this forwards
-    operations.joining,
+    operations.joining_features,
 )

@@ -140,7 +140,7 @@ class LocalApi:
             if await self._may_join_again(request):
                 name = self._require_member("join").identity.membership.node_name
                 parts = await self._membership.reenter(lambda: self._join_again(request, name))
-                return _joined(parts.identity, [])
+                return _join_reply(parts.identity, [])
             self._require_new("join")
             return await self._join_as_new(request)
 
@@ -152,7 +152,7 @@ class LocalApi:
         if await trio.to_thread.run_sync(self._lost.is_lost):
             request.node_name = request.node_name or await trio.to_thread.run_sync(self._lost.name)
         identity, warnings = await self._join(request, self._lost.set_state_aside)
-        return _joined((await self._membership.enter(identity, None)).identity, warnings)
+        return _join_reply((await self._membership.enter(identity, None)).identity, warnings)
 
     async def keep_joining(self) -> None:
         """Joins through `[join] addresses` whenever this host is in no cluster, until cancelled."""
@@ -462,7 +462,7 @@ def _describe_newcomer(system: System) -> objects.NodeDescription:
     return description
 
 
-def _joined(identity: Identity, warnings: list[str]) -> control.JoinClusterReply:
+def _join_reply(identity: Identity, warnings: list[str]) -> control.JoinClusterReply:
     return control.JoinClusterReply(
         cluster_id=identity.cluster_id,
         cluster_name=identity.membership.cluster_name,
@@ -498,7 +498,7 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.PART_CONSENSUS: reply.quorum,
         reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
         reply.PART_NETWORK: parts.agent.network_applied(),
-        reply.PART_SIDE_LOOPS: not background_loops.failing(),
+        reply.PART_SIDE_LOOPS: not background_loops.failing_loops(),
     }
     reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]

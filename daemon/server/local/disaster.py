@@ -17,7 +17,7 @@ from daemon.node.identity.identity import IdentityBroken
 from daemon.node.rpc.service import Receive
 from daemon.operations.backup.cluster.in_place import FormerNode, find_former_node, restore_permissions
 from daemon.operations.backup.cluster.recover import plan_recovery, survivor
-from daemon.operations.backup.cluster.restore import restored
+from daemon.operations.backup.cluster.restore import prepare_restore
 from daemon.operations.backup.cluster.target_access import FILE_ORIGIN
 from daemon.operations.backup.data.stored_state import StoredState
 from daemon.operations.backup.data.targets import checked_access
@@ -75,7 +75,7 @@ class LocalDisaster:
                 file.seek(0)
                 place, warnings = await self._prepare_in_place(request, file)
                 made = await trio.to_thread.run_sync(
-                    restored,
+                    prepare_restore,
                     self._config,
                     file,
                     request,

@@ -32,8 +32,8 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
     require_level(store, MONITORING_LEVEL, "larger address pools")
     cluster = deepcopy(next(iter(store.table(objects.Cluster))))
     settings = cluster.network
-    hosts = _larger("host pool", settings.host_pool, request.host_pool)
-    vips = _larger("VIP pool", settings.vip_pool, request.vip_pool)
+    hosts = _larger_pool("host pool", settings.host_pool, request.host_pool)
+    vips = _larger_pool("VIP pool", settings.vip_pool, request.vip_pool)
     if hosts.subnet_of(vips):
         raise Refused(f"the VIP pool {vips} would contain the host pool {hosts}")
     for node in store.table(objects.Node):
@@ -82,7 +82,7 @@ def plan_grow_pools(
     return reply
 
 
-def _larger(what: str, present: str, wanted: str) -> IPv4Network:
+def _larger_pool(what: str, present: str, wanted: str) -> IPv4Network:
     before = IPv4Network(present)
     after = read_pool(what, wanted) if wanted else before
     if not before.subnet_of(after):

@@ -10,7 +10,15 @@ from daemon.state.storage_changes import change_storage, conversion_obstacle, is
 from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
-from spec.volumes.storage import IMAGE, LOCAL, format_driver, full_name, settled, standalone_problems, volume_and_slots
+from spec.volumes.storage import (
+    IMAGE,
+    LOCAL,
+    format_driver,
+    full_name,
+    standalone_problems,
+    volume_and_slots,
+    with_explicit_file_system,
+)
 from spec.volumes.trash import in_trash, listed_snapshots
 
 
@@ -18,7 +26,7 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
     """Starts converting a volume and its per-slot volumes. Raises Refused."""
     if problems := standalone_problems(asked):
         raise Refused("; ".join(map(str, problems)))
-    asked = settled(asked)
+    asked = with_explicit_file_system(asked)
     nodes = {node.meta.id: node for node in draft.store.table(Node)}
     require_level(draft, asked)
     beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))

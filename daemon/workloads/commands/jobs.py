@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.leader.orchestration.services.job_runs import begin_run, going
+from daemon.leader.orchestration.services.job_runs import active_runs, begin_run
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from daemon.node.ids import id_of
@@ -66,7 +66,7 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     if service.stopped:
         raise Refused(f"job {name} is stopped; run `fairway start {name}` first", Kind.NOT_POSSIBLE)
     overlap = service.spec.schedule.overlap  # forbid, where there is no schedule
-    if overlap == objects.Schedule.OVERLAP_FORBID and (runs := going(service)):
+    if overlap == objects.Schedule.OVERLAP_FORBID and (runs := active_runs(service)):
         raise Refused(
             f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE
         )

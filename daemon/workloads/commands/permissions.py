@@ -129,13 +129,13 @@ def permission_views(store: Store) -> list[PermissionView]:
     ]
     found.sort(key=lambda view: (view.permission.kind, view.permission.value, view.permission.app, view.node))
     for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
-        for permission in _configured(node.description.permissions):
+        for permission in _configured_permissions(node.description.permissions):
             permission.node_id = node.meta.id
             found.append(PermissionView(permission=permission, node=node.meta.name, configured=True))
     return found
 
 
-def _configured(own: objects.HostPermissions) -> Iterator[Permission]:
+def _configured_permissions(own: objects.HostPermissions) -> Iterator[Permission]:
     yield from (Permission(kind=MOUNT, value=path) for path in own.mounts)
     yield from (Permission(kind=DEVICE, value=path) for path in own.devices)
     if own.host_network:

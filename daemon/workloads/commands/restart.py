@@ -77,7 +77,7 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
             Kind.NOT_POSSIBLE,
         )
     draft.require_feature_level(WORKLOADS_LEVEL)
-    after = _restarted(store, service, RESTARTED, draft.now_unix_ms)
+    after = _restarted_service(store, service, RESTARTED, draft.now_unix_ms)
     draft.update(after)
     of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
     others = {other.meta.name: other for other in of_app if not (other.removing or other.stopped or is_job(other.spec))}
@@ -85,7 +85,9 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
     for service_name in dependencies_first({other: others[other].spec for other in others}):
         if service_name not in replaced and (of := restarted_with(others[service_name].spec, replaced)):
             draft.update(
-                _restarted(store, others[service_name], f"{RESTARTED}, with {of}", draft.now_unix_ms, len(others))
+                _restarted_service(
+                    store, others[service_name], f"{RESTARTED}, with {of}", draft.now_unix_ms, len(others)
+                )
             )
             replaced[service_name] = None
     with_it = "".join(f", and those of {service_name}" for service_name in list(replaced)[1:])
@@ -104,7 +106,7 @@ def _update_waits(store: Store, service: objects.Service) -> str | None:
     )
 
 
-def _restarted(
+def _restarted_service(
     store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
 ) -> objects.Service:
     after = deepcopy(service)

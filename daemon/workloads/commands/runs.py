@@ -5,7 +5,7 @@ Each function returns the service, and a message for the operator.
 
 from __future__ import annotations
 
-from daemon.leader.orchestration.services.job_runs import end_run, going
+from daemon.leader.orchestration.services.job_runs import active_runs, end_run
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.migrations import CANCELLED, is_migration
@@ -25,7 +25,7 @@ def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, s
     after = draft.edit(service)
     tasks = [*filter(alive, draft.tasks_of(service.meta.id))]
     if is_job(service.spec):
-        numbers = {run.number for run in going(service)}
+        numbers = {run.number for run in active_runs(service)}
     elif is_migration(draft.store, service) or service.migration_generation:
         numbers = set(sorted(map(run_number, tasks))[:1])  # a later one waits for it
     else:
@@ -33,7 +33,7 @@ def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, s
     if not (numbers := numbers & {number} if number else numbers):
         raise Refused(f"{name} has no {f'run {number}' if number else 'run'} in progress", Kind.NOT_POSSIBLE)
     outcome = JobRun.OUTCOME_STOPPED if service.spec.HasField("schedule") else JobRun.OUTCOME_FAILED
-    for run in going(after):
+    for run in active_runs(after):
         if run.number in numbers:
             end_run(run, outcome, CANCELLED, draft.now_unix_ms)
     if not is_job(service.spec):
@@ -46,7 +46,7 @@ def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, s
 
 
 def _other_runs(draft: Draft, service: Service) -> str:
-    jobs = filter(going, draft.store.table(Service).by("app", (service.meta.tenant, service.app)))
+    jobs = filter(active_runs, draft.store.table(Service).by("app", (service.meta.tenant, service.app)))
     names = sorted(f"{job.app}/{job.meta.name}" for job in jobs)
     return f"; you can cancel {names_text(names, 'jobs')}" if names else ""
 
@@ -60,6 +60,6 @@ def plan_pause(draft: Draft, service: Service, paused: bool) -> tuple[Service, s
     if not paused:
         return after, f"{name}: its schedule is resumed"
     message = f"{name}: its schedule is paused until `fairway service resume {name}`"
-    if going(service):
+    if active_runs(service):
         message += f"; a run is still in progress, which `fairway cancel {name}` ends"
     return after, message

@@ -94,7 +94,7 @@ class AppFiles:
         known = self._versions.get(key)
         if known is None:
             own = next((file for file in self.prepared if (file.kind, file.meta.name) == key), None)
-            known = self._versions[key] = self._external(mount) if own is None else self._own(own)
+            known = self._versions[key] = self._external(mount) if own is None else self._create_app_version(own)
         return known
 
     def _external(self, mount: objects.FileMount) -> objects.TaskFile:
@@ -108,12 +108,12 @@ class AppFiles:
         self.draft.check(newest)
         return newest
 
-    def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
+    def _create_app_version(self, prepared: objects.TaskFile) -> objects.TaskFile:
         word = format_file_kind(prepared.kind)
         name = prepared.meta.name
         versions = versions_of(self.draft.store, self.tenant, prepared.kind, name)
         newest = next(reversed(versions), None)
-        present = self._present(versions)
+        present = self._current_version(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
         if present is not None and prepared.generated:  # a value that a file had so far stays
             kept = self.draft.edit(
@@ -141,7 +141,7 @@ class AppFiles:
             )
         return create_version(self.draft, prepared, newest, self.app)
 
-    def _present(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
+    def _current_version(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
         """Returns the version that the app has, which after a rollback is not the newest. Raises Refused if the name
         has another owner; one that only another app's earlier releases have is free."""
         if not versions:

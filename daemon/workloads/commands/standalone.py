@@ -17,7 +17,7 @@ from proto.standalone_pb2 import StandalonePart
 from raft.store import Store
 from raft.view import caller_view
 from spec.app import part_name_problem
-from spec.volumes.storage import full_name, settled, standalone_problems
+from spec.volumes.storage import full_name, standalone_problems, with_explicit_file_system
 from spec.volumes.trash import in_trash, is_named
 
 NO_APP = ""
@@ -26,7 +26,7 @@ NO_APP = ""
 def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
     """Creates it, and returns whether it existed already. Raises Refused: INVALID, or CONFLICT over the name."""
     if problem := part_name_problem(asked.name):
-        raise Refused(f"{_word(asked)} {problem}")
+        raise Refused(f"{_kind_name(asked)} {problem}")
     if problems := standalone_problems(asked.storage):
         raise Refused("; ".join(map(str, problems)))
     for part in _parts(draft.store, asked):
@@ -34,7 +34,7 @@ def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
             if (
                 isinstance(part, objects.Volume)
                 and asked.HasField("storage")
-                and part.storage != settled(asked.storage)
+                and part.storage != with_explicit_file_system(asked.storage)
             ):
                 raise Refused(f"volume {asked.name} exists with other options", Kind.CONFLICT)
             if isinstance(part, objects.Volume) and asked.HasField("backup") and part.backup != asked.backup:
@@ -42,7 +42,7 @@ def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
                 raise Refused(f"volume {asked.name} exists with other settings for backups; {advice}", Kind.CONFLICT)
             if part.app == NO_APP:
                 return True
-            raise Refused(f"app {part.app} has a {_word(asked)} {asked.name} already; use that one", Kind.CONFLICT)
+            raise Refused(f"app {part.app} has a {_kind_name(asked)} {asked.name} already; use that one", Kind.CONFLICT)
     if not asked.network:
         _create_volume(draft, tenant, asked)
         return False
@@ -65,7 +65,7 @@ def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> None:
     volume = new_volume(draft, tenant, asked.name)
     volume.meta.labels.update(asked.labels)
     if asked.HasField("storage"):
-        volume.storage.CopyFrom(settled(asked.storage))
+        volume.storage.CopyFrom(with_explicit_file_system(asked.storage))
     if asked.HasField("backup"):
         check_schedule(draft, volume, asked.backup)
         volume.backup.CopyFrom(asked.backup)
@@ -95,9 +95,11 @@ def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
             (part.app for part in parts if asked.name in (external_name(part), f"{part.app}/{part.meta.name}")), ""
         )
         hint = f"; it belongs to app {owner}, and goes with that: `fairway rm {owner} --volumes`" if owner else ""
-        raise Refused(f"there is no {_word(asked)} {asked.name!r} of its own{hint}", Kind.NOT_FOUND)
+        raise Refused(f"there is no {_kind_name(asked)} {asked.name!r} of its own{hint}", Kind.NOT_FOUND)
     if user := external_ids(draft.store).get(part.meta.id):
-        raise Refused(f"{_word(asked)} {asked.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE)
+        raise Refused(
+            f"{_kind_name(asked)} {asked.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE
+        )
     if isinstance(part, objects.Volume):
         if in_trash(part):
             raise Refused(f"volume {asked.name} was set aside by a failover, and needs --force", Kind.NOT_POSSIBLE)
@@ -112,5 +114,5 @@ def _parts(store: Store, asked: StandalonePart) -> list[Part]:
     return [*store.table(objects.Network)] if asked.network else [*store.table(objects.Volume).where(is_named)]
 
 
-def _word(asked: StandalonePart) -> str:
+def _kind_name(asked: StandalonePart) -> str:
     return "network" if asked.network else "volume"

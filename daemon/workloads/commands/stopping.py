@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from daemon.leader.orchestration.services.job_runs import going
+from daemon.leader.orchestration.services.job_runs import active_runs
 from daemon.node.errors import Kind, Refused
 from daemon.state.dependencies import is_awaited
 from daemon.state.draft import Draft
@@ -62,7 +62,7 @@ def mark_started(service: Service, now_unix_ms: int) -> None:
     service.stopped = False
     if service.rollout.settled_unix_ms:
         service.rollout.settled_unix_ms = now_unix_ms
-    for run in going(service):
+    for run in active_runs(service):
         run.started_unix_ms = now_unix_ms
 
 

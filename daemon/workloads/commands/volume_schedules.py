@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.backup_retention import KNOWN_MAX, expired, format_backups
+from daemon.state.backup_retention import KNOWN_MAX, expired_backups, format_backups
 from daemon.state.backups import find_target, loses_backups
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -76,7 +76,7 @@ def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
     change = f"volume {before.meta.name} keeps fewer backups ({was} -> {format_retention(policy.keep)})"
     if before.backup.cron != policy.cron:
         change += " and has another schedule"
-    going = expired(known, policy, now_unix_ms)
+    going = expired_backups(known, policy, now_unix_ms)
     if not 0 < len(known) < KNOWN_MAX:
         return (
             f"{change}: this removes those of `fairway backup ls --volume {full_name(before)}` that it no longer covers"

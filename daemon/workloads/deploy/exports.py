@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.node.errors import Kind, Refused, about
+from daemon.node.errors import Kind, Refused, with_key_path
 from daemon.state.export_permission import has_export, may_export
 from daemon.state.exports import EXPORTS_MAX
 from daemon.state.permissions import EXPORT, HostAccess, Requester
@@ -31,7 +31,7 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
         raise Refused(f"the cluster would have {count} exports; the limit is {EXPORTS_MAX}", Kind.EXHAUSTED)
     for name in sorted(app.services) if count else ():
         if _takes_gateway_port(app.services[name]):
-            with about(("services", name, "ports")):
+            with with_key_path(("services", name, "ports")):
                 raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
     if names and any(
         (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes)

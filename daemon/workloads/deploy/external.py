@@ -45,8 +45,8 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
         if name in app.volumes and app.volumes[name].external
     }
     _check_exist(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
-    found = {name: _found(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
-    held = {name: _found(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
+    found = {name: _find_part(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
+    held = {name: _find_part(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
     for name, volume in held.items():
         if volume.removing:
             why = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
@@ -71,7 +71,7 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
     problems = []
     commands = []
     for what, kind, asked in kinds:
-        present, known = (_called(view.table(kind), tenant) for view in (store, caller_view(store)))
+        present, known = (_external_names(view.table(kind), tenant) for view in (store, caller_view(store)))
         missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
         if not missing:
             continue
@@ -91,11 +91,11 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
         )
 
 
-def _called(parts: Iterable[Any], tenant: str) -> list[str]:
+def _external_names(parts: Iterable[Any], tenant: str) -> list[str]:
     return sorted(external_name(part) for part in parts if part.meta.tenant == tenant)
 
 
-def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
+def _find_part(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
     """Returns the network or volume of this name. Raises Refused if there are several."""
     matching = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
     if len(matching) > 1:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from daemon.node.errors import Kind, Refused
 from daemon.state.cluster_addresses import floating_refusal
 from daemon.state.network_grants import check_address_grants
-from daemon.state.permissions import ADDRESS, HostAccess, Requester, applies, is_strict, permissions_of, refused
+from daemon.state.permissions import ADDRESS, HostAccess, Requester, applies, denied_access, is_strict, permissions_of
 from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -70,7 +70,7 @@ def _not_allowed(store: Store, asker: Requester, spec: objects.ServiceSpec) -> l
     asked = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
     if not asked or isolated_tenant(store, asker.tenant) is not None:
         return []
-    return refused(asked, asker, "", None, permissions_of(store))
+    return denied_access(asked, asker, "", None, permissions_of(store))
 
 
 def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:

@@ -90,7 +90,11 @@ def check_debug(store: Store, task: objects.Task) -> None:
     asker = Requester.of(task)
     container = spec_of(task).container
     deployed = deployed_specs(store, asker)
-    asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
+    asked = (
+        [*_reachable(container), *_access_by_joining(container, deployed)]
+        if is_strict(store) or asker.is_strict
+        else []
+    )
     owner = deployed.get(container.sharing.processes, spec_of(task)).container
     if owner.host_processes and not container.privileged:
         asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
@@ -110,7 +114,7 @@ def implied_access(
 ) -> list[HostAccess]:
     """Returns the distinct implied permissions, without the explicit ones. `tenant` is None unless it is isolated."""
     container = spec.container
-    found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
+    found = [*_access_by_joining(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
     receiver = log_receivers.receiver_of(container.logging)
     if receiver is not None and (address := address_in(receiver.host)) is not None:
         owned = (
@@ -124,7 +128,7 @@ def implied_access(
     return [ask for ask in dict.fromkeys(found) if ask not in named]
 
 
-def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
+def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
     """Yields the access gained by joining other services. Sharing processes gives everything: /proc/PID/root leads
     to the owner's mounts, and ptrace(2) to the rest."""
     for owner, kind in (

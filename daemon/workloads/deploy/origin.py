@@ -34,7 +34,7 @@ def same_project(
     return _mostly_the_same(running, asked)
 
 
-def remembered(known: objects.Origin, given: objects.Origin) -> objects.Origin:
+def merge_origins(known: objects.Origin, given: objects.Origin) -> objects.Origin:
     """Merges the origins after another deploy of the same project, newest first."""
     return objects.Origin(
         named=given.named,

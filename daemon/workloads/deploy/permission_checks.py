@@ -61,7 +61,7 @@ def check_permissions(
     for name in sorted(app.services if names is None else names):
         spec = app.services[name]
         asker = replace(of_app, service=name)
-        node, lacking = _best(nodes, spec, asker, permissions)
+        node, lacking = _closest_host(nodes, spec, asker, permissions)
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.description}")
             allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
@@ -100,7 +100,7 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
     return settled
 
 
-def _best(
+def _closest_host(
     nodes: Sequence[objects.Node],
     spec: objects.ServiceSpec,
     asker: Requester,

@@ -30,7 +30,7 @@ from daemon.workloads.deploy.foreign_names import foreign_name_warnings
 from daemon.workloads.deploy.images import NO_PINS, FindImage, Pins, check_origins, image_finder, note_images
 from daemon.workloads.deploy.losses import losses_of
 from daemon.workloads.deploy.networks import new_meta, plan_networks
-from daemon.workloads.deploy.origin import remembered, same_project
+from daemon.workloads.deploy.origin import merge_origins, same_project
 from daemon.workloads.deploy.permission_checks import check_permissions, settle_confinement
 from daemon.workloads.deploy.port_choice import chosen_ports, resolve_port_ranges
 from daemon.workloads.deploy.services import ServiceChanges
@@ -51,7 +51,7 @@ from spec.http.files import all_files
 from spec.problems import Diagnostics, KeyPath
 from spec.selection import part_of
 from spec.volumes.options import settle_volume_options
-from spec.volumes.storage import settled, volume_and_slots
+from spec.volumes.storage import volume_and_slots, with_explicit_file_system
 
 Change = control.ServiceChange
 
@@ -244,7 +244,7 @@ class _Deploy:
         running = {service.meta.name: service.spec for service in services if is_released(service)}
         known = self.stored_app.origin
         self.other_project = not same_project(known, given, running, self.whole.services)
-        self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
+        self.stored_app.origin.CopyFrom(given if self.other_project else merge_origins(known, given))
 
     def flag_other_project(self) -> None:
         """Flags the reply if a different project changes or removes services. Only adding some is harmless."""
@@ -271,7 +271,7 @@ class _Deploy:
                         meta=new_meta(draft, self.tenant, name, spec.labels),
                         app=self.app.name,
                         driver_options=spec.driver_options,
-                        storage=settled(spec.storage) if spec.HasField("storage") else None,
+                        storage=with_explicit_file_system(spec.storage) if spec.HasField("storage") else None,
                         shared_name=spec.shared_name,
                         seeded=spec.seeded,
                         backup=policy_of(spec),

@@ -26,7 +26,7 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
     taken: dict[tuple[str, int], list[HostPort]] = {}
     nodes = list(store.table(objects.Node))
     grants = PortGrants(store, tenant)
-    for held in (*_fixed_ports(settled), *_taken(store, own)):
+    for held in (*_fixed_ports(settled), *_taken_ports(store, own)):
         taken.setdefault(held[:2], []).append(held)
     # What services have already comes first, so that no other one is given it.
     for again in (True, False):
@@ -92,7 +92,7 @@ def _fixed_ports(app: control.AppSpec) -> Iterator[HostPort]:
         yield from (host_port(port) for port in spec.ports if port.published and not port.published_last)
 
 
-def _taken(store: Store, own: set[str]) -> Iterator[HostPort]:
+def _taken_ports(store: Store, own: set[str]) -> Iterator[HostPort]:
     """Yields the ports that services of other apps hold."""
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
         if lease.holder_id not in own:

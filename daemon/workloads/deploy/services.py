@@ -70,7 +70,7 @@ class ServiceChanges:
         removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
         for name in dependencies_first(self.app.services):
             if name in known:
-                self._update(self._opened(known[name]))
+                self._update(self._unseal_spec(known[name]))
             else:
                 self._create(name)
         self.reply.changes.sort(key=lambda change: change.service)
@@ -112,7 +112,7 @@ class ServiceChanges:
     def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
         start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
 
-    def _opened(self, service: objects.Service) -> objects.Service:
+    def _unseal_spec(self, service: objects.Service) -> objects.Service:
         """Opens the spec. The revisions stay sealed unless a rotation is under way: a rollback compares them with the
         spec by their sealed bytes, so all must be under one key."""
         if self.cipher.has_several_keys:

@@ -31,7 +31,7 @@ def needs_other_hosts(service: objects.Service) -> bool:
     return published or has_rules or has_primary_probe(spec)
 
 
-def concerns(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
+def affects_services(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
     """Returns whether a fault is in these services' app, or in a policy whose failure blocks one of them."""
     own = [service for service in services if tenant_of(service) == fault.meta.tenant]
     if (policy := store.get(objects.Policy, fault.subject_id)) is None:

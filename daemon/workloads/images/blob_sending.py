@@ -67,7 +67,7 @@ class BlobSender:
         try:
             await self._check(request.digest, reader)
             async with (
-                self._turn(),
+                self._transfer_slot(),
                 contextlib.aclosing(self._images.read_blob(request.digest, request.offset_bytes)) as chunks,
             ):
                 async for data in chunks:
@@ -87,7 +87,7 @@ class BlobSender:
             await trio.sleep(TASK_POLL_S)
 
     @contextlib.asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
+    async def _transfer_slot(self) -> AsyncIterator[None]:
         busy = Refused("this host sends as many blobs as it does at a time", Kind.EXHAUSTED)
         if self._turns.statistics().tasks_waiting >= SENDS_WAITING_MAX:
             raise busy

@@ -17,7 +17,7 @@ class InternalAddresses:
 
     def __init__(self, store: Store, tenant: str) -> None:
         """`store` must be the unfiltered store."""
-        self._listed = {name.partition("/")[0].lower() for name in _listed(store, tenant)}
+        self._listed = {name.partition("/")[0].lower() for name in _configured_registries(store, tenant)}
         self._networks = ClusterNetworks(store)
 
     def may_connect(self, host: str, port: int, address: str) -> bool:
@@ -31,7 +31,7 @@ class InternalAddresses:
         return address not in self._networks
 
 
-def _listed(store: Store, tenant: str) -> Iterator[str]:
+def _configured_registries(store: Store, tenant: str) -> Iterator[str]:
     """Yields the registries that an admin has named. A login does not count, since developers create those."""
     for registry in store.table(objects.Registry):
         if registry.meta.tenant in ("", tenant) and any(admin_settings(registry)):

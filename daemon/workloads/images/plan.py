@@ -198,7 +198,7 @@ def users_of(store: Store, image: objects.Image) -> list[str]:
     )
 
 
-def matching(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
+def matching_images(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
     """Returns the images that match a name, a digest or a digest prefix. Raises Refused if there is none."""
     try:
         name = normalise_reference(text)
@@ -227,7 +227,7 @@ def one_matching(among: Iterable[objects.Image], text: str, app: str = "") -> ob
         is_private_build = bool(image.app) and image.build.by_deploy
         return bool(app) and image.app == app, not is_private_build, bool(image.app), image.meta.updated_unix_ms
 
-    images = matching(among, text)
+    images = matching_images(among, text)
     if len({(tenant_of(image), image.meta.name) for image in images}) == 1:
         return max(images, key=rank)
     if len({image.manifest_digest for image in images}) == 1:
@@ -251,7 +251,7 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
     """Tags an image and returns it under the new name. Raises Refused."""
     images = caller_view(draft.store).table(objects.Image)
     image = deepcopy(one_matching(images, request.image, importer.scopes[0].app))
-    shared = {image.manifest_digest for image in matching(images, request.image) if not image.app}
+    shared = {image.manifest_digest for image in matching_images(images, request.image) if not image.app}
     if image.app not in {"", *(scope.app for scope in importer.scopes)} and shared - {image.manifest_digest}:
         raise Refused(
             f"{request.image!r} is {min(shared)} for the tenant, and {image.manifest_digest} for app {image.app}: "
@@ -277,7 +277,7 @@ def valid_reference(text: str) -> str:
 def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:
     """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
-    found = matching(caller_view(store).table(objects.Image), request.image)
+    found = matching_images(caller_view(store).table(objects.Image), request.image)
     removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
     going = {image.meta.id for image in removed}
     for image in removed:

@@ -47,7 +47,7 @@ class _RunningImage(NamedTuple):
     pulled: bool
 
 
-def _running(store: Store, service: objects.Service) -> _RunningImage:
+def _running_image(store: Store, service: objects.Service) -> _RunningImage:
     stored = image_of_digest(store, scopes_for(store, service), service.image_digest) or objects.Image()
     name = service.spec.container.image
     return _RunningImage(
@@ -76,7 +76,9 @@ class ImageUpdates:
         """Returns one result for each image. `untrusted` means that the caller is not an admin."""
         users: dict[_RunningImage, list[str]] = {}
         for service in services:
-            users.setdefault(_running(self._voter.store, service), []).append(f"{service.app}/{service.meta.name}")
+            users.setdefault(_running_image(self._voter.store, service), []).append(
+                f"{service.app}/{service.meta.name}"
+            )
         found = await self._check_all(users, untrusted)
         for running, names in users.items():
             found[running].services.extend(sorted(names))
@@ -86,7 +88,8 @@ class ImageUpdates:
         store = self._voter.store
         now_s = trio.current_time()
         wanted = {
-            service.meta.id: _running(store, service) for service in store.table(objects.Service).where(_wants_alert)
+            service.meta.id: _running_image(store, service)
+            for service in store.table(objects.Service).where(_wants_alert)
         }
         images = set(wanted.values())
         self._checked = {key: last for key, last in self._checked.items() if key in images and last[1] > now_s}
@@ -119,7 +122,7 @@ class ImageUpdates:
                     parts = parse_name(tagged)
                     sources = self._pulls.sources(importer, parts)[::-1]  # a mirror may lag behind
                     async with self._pulls.puller(importer) as puller:
-                        await _ask(puller, sources, parts.reference, running, update)
+                        await _query_registry(puller, sources, parts.reference, running, update)
                 except (RuntimeFailure, Refused) as error:
                     update.problem = str(error)
                 except Exception as error:  # it must not end the checks of other images
@@ -129,7 +132,7 @@ class ImageUpdates:
                 update.problem = f"the registry did not answer within {CHECK_S_MAX:g} s"
 
 
-async def _ask(
+async def _query_registry(
     puller: Puller, sources: Sequence[Source], tag: str, running: _RunningImage, update: ImageUpdate
 ) -> None:
     async def digest_at(source: Source) -> str:

@@ -15,14 +15,14 @@ def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
 
     Only tags of the same shape count: 16.2-alpine is followed by 16.3-alpine, and not by 17, 16.3.1 or 17.0-rc1.
     """
-    if (own := _parsed(tag)) is None:
+    if (own := _parse_tag(tag)) is None:
         return "", ""
     shape, version = own
     digits_max = len(str(version[0])) + DIGITS_MORE_MAX
     later = sorted(
         (found[1], candidate_tag)
         for candidate_tag in among
-        if (found := _parsed(candidate_tag))
+        if (found := _parse_tag(candidate_tag))
         and found[0] == shape
         and found[1] > version
         and len(str(found[1][0])) <= digits_max
@@ -31,7 +31,7 @@ def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
     return same[-1] if same else "", later[-1][1] if len(later) > len(same) else ""
 
 
-def _parsed(tag: str) -> tuple[tuple[str, int, str], tuple[int, ...]] | None:
+def _parse_tag(tag: str) -> tuple[tuple[str, int, str], tuple[int, ...]] | None:
     """Returns a tag's shape and its version numbers, or None if it is not a version."""
     if (match := _TAG.fullmatch(tag)) is None:
         return None

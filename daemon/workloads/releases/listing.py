@@ -26,7 +26,7 @@ def list_releases(store: Store, app: objects.App) -> ListReleasesReply:
         return reply
     reply.previous = (previous_release(releases) or Release()).number
     for name, service in sorted(with_retiring(store, app).items()):
-        reply.services.add(service=name, numbers=_running(store, releases, service))
+        reply.services.add(service=name, numbers=_running_releases(store, releases, service))
     return reply
 
 
@@ -59,7 +59,7 @@ def _summary(release: Release) -> Release:
     return short
 
 
-def _running(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
+def _running_releases(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
     """Returns the releases of the service's tasks that have a host, or that of its next task if there is none."""
     tasks = () if is_job(service.spec) else store.table(objects.Task).by("service", service.meta.id)
     generations = {task.generation for task in tasks if alive(task) and assigned(task)}

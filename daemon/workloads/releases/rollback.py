@@ -98,7 +98,7 @@ def plan_rollback(
             spec.replicas = 0
     plan_networks(draft, app, reply)
     _WayBack(draft, app, after, reply, cipher, is_rollback=True, target=target, skipped=skipped).plan()
-    reply.warnings.extend([*_interrupted(draft, running), *anonymous_warnings(draft)])
+    reply.warnings.extend([*_interruption_warnings(draft, running), *anonymous_warnings(draft)])
     reply.services_skipped.extend(sorted(skipped))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
     release.warnings.extend(reply.warnings[:WARNINGS_KEPT_MAX])
@@ -192,7 +192,7 @@ def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Ser
                 yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
 
 
-def _interrupted(draft: Draft, running: Mapping[str, objects.Service]) -> Iterator[str]:
+def _interruption_warnings(draft: Draft, running: Mapping[str, objects.Service]) -> Iterator[str]:
     removed = {service.meta.name for service in draft.changed(objects.Service).values() if service and service.removing}
     for name in sorted(running.keys() & removed):
         runs_once = is_job(running[name].spec) or is_awaited(name, (service.spec for service in running.values()))

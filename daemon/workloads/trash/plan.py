@@ -106,7 +106,7 @@ def _drop_lease(draft: Draft, volume: Volume) -> None:
         grant(volume, Node(meta=Meta(id=volume.node_id)), volume.pool)
 
 
-def _by(entries: Iterable[Entry], key_of: Callable[[Volume], K]) -> dict[K, list[Entry]]:
+def _group_evictable(entries: Iterable[Entry], key_of: Callable[[Volume], K]) -> dict[K, list[Entry]]:
     """Groups the evictable entries, each group in the order of eviction."""
     groups: dict[K, list[Entry]] = {}
     for entry in eviction_order(entries):
@@ -116,43 +116,49 @@ def _by(entries: Iterable[Entry], key_of: Callable[[Volume], K]) -> dict[K, list
 
 def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
     runs = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_TASK_ENDED)
-    for group in _by(runs, lambda run: (run.meta.tenant, run.app, run.anonymous.key)).values():
+    for group in _group_evictable(runs, lambda run: (run.meta.tenant, run.app, run.anonymous.key)).values():
         yield from group[:-ENDED_TASKS_MAX]
-    for group in _by((entry for entry in entries if not entry.is_whole), lambda entry: entry.meta.id).values():
+    for group in _group_evictable(
+        (entry for entry in entries if not entry.is_whole), lambda entry: entry.meta.id
+    ).values():
         yield from group[:-VOLUME_ENTRIES_MAX]
-    for group in _by(entries, tenant_of).values():
+    for group in _group_evictable(entries, tenant_of).values():
         yield from group[:-TENANT_ENTRIES_MAX]
 
 
 def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields what does not fit into the part of a quota that the tenant leaves free."""
     owned = TenantObjects(store, "")
-    for tenant, group in _by((entry for entry in entries if entry.is_whole), tenant_of).items():
+    for tenant, group in _group_evictable((entry for entry in entries if entry.is_whole), tenant_of).items():
         quota = quota_of(store, tenant)
         isolated = isolated_tenant(store, tenant)
         if quota.HasField("disk_bytes"):
             counted = [entry for entry in group if isolated or entry.volume.storage.size_bytes]
-            yield from _beyond(counted, quota.disk_bytes - sized_bytes(owned.of(tenant)) - written_bytes(isolated))
+            yield from _excess_entries(
+                counted, quota.disk_bytes - sized_bytes(owned.of(tenant)) - written_bytes(isolated)
+            )
         if isolated and quota.HasField("written_bytes"):
             unsized = [entry for entry in group if not entry.volume.storage.size_bytes]
-            yield from _beyond(unsized, quota.written_bytes - written_bytes(isolated))
+            yield from _excess_entries(unsized, quota.written_bytes - written_bytes(isolated))
 
 
 def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields the images whose share of a pool was given to other volumes. Hosts watch the free space themselves."""
     images = (entry for entry in entries if entry.is_whole and entry.volume.storage.size_bytes)
-    for (node_id, name), group in _by(images, lambda image: (image.node_id, image.pool)).items():
+    for (node_id, name), group in _group_evictable(images, lambda image: (image.node_id, image.pool)).items():
         reserved = store.table(Volume).grouped(_firm_reservations, (node_id, name))
         for pool in (store.get(Node, node_id) or Node()).description.storage.pools:
             if pool.name == name and pool.size_bytes:
-                yield from _beyond(group, pool.size_bytes - sum(volume.storage.size_bytes for volume in reserved))
+                yield from _excess_entries(
+                    group, pool.size_bytes - sum(volume.storage.size_bytes for volume in reserved)
+                )
 
 
 def _firm_reservations(volume: Volume) -> set[tuple[str, str]]:
     return set() if is_evictable(volume) else {*reservations(volume)}
 
 
-def _beyond(entries: Sequence[Entry], room_bytes: int) -> Iterator[Entry]:
+def _excess_entries(entries: Sequence[Entry], room_bytes: int) -> Iterator[Entry]:
     for entry in reversed(entries):
         room_bytes -= entry.volume.storage.size_bytes or entry.record.size_bytes
         if room_bytes < 0:

@@ -22,7 +22,7 @@ from daemon.state.quota import check_volumes
 from daemon.state.services import external_ids, external_name
 from daemon.state.storage_changes import change_storage, immutable_difference
 from daemon.state.trash import (
-    edited,
+    editable_entry,
     entries_of_app,
     is_being_read,
     is_refilling,
@@ -316,7 +316,7 @@ class _Restoring:
         volume.refill.CopyFrom(VolumeRefill(id=self._trash_id(volume), entry_id=source.id))
 
     def _return_snapshot(self, source: Entry) -> Volume:
-        entry = edited(self._draft, source)
+        entry = editable_entry(self._draft, source)
         assert entry is not None and entry.snapshot is not None
         check_new_snapshot(source.volume, entry.snapshot.name)
         entry.snapshot.ClearField("trash")
@@ -351,7 +351,11 @@ def _note_choice(draft: Draft, volume: Volume) -> None:
         accept_present(draft, volume)
     for stored in entries_of_app(draft.store, volume.meta.tenant, volume.app):
         was_ahead = stored.record.cause == Trashed.CAUSE_AHEAD and stored.name == volume.meta.name
-        if was_ahead and (entry := edited(draft, stored)) is not None:
+        if was_ahead and (entry := editable_entry(draft, stored)) is not None:
             entry.record.cause = Trashed.CAUSE_DIVERGED
-        elif stored.name == volume.meta.name and is_left_behind(stored.volume) and (entry := edited(draft, stored)):
+        elif (
+            stored.name == volume.meta.name
+            and is_left_behind(stored.volume)
+            and (entry := editable_entry(draft, stored))
+        ):
             entry.record.reviewed = True

@@ -90,10 +90,10 @@ class Checker:
         is_decoy = hashed.startswith(SHA1)
         with trio.move_on_after(WAIT_S_MAX) as waiting:
             async with (
-                self._turn((file, client), 1),
-                self._turn(file, 1),
-                self._turn(file.tenant, TENANT_CHECKS_AT_ONCE_MAX),
-                self._turn(None, CHECKS_AT_ONCE_MAX),
+                self._queue_slot((file, client), 1),
+                self._queue_slot(file, 1),
+                self._queue_slot(file.tenant, TENANT_CHECKS_AT_ONCE_MAX),
+                self._queue_slot(None, CHECKS_AT_ONCE_MAX),
             ):
                 waiting.deadline = float("inf")
                 try:
@@ -104,7 +104,7 @@ class Checker:
         return HTTPStatus.TOO_MANY_REQUESTS
 
     @contextlib.asynccontextmanager
-    async def _turn(self, among: object, at_once: int) -> AsyncIterator[None]:
+    async def _queue_slot(self, among: object, at_once: int) -> AsyncIterator[None]:
         """Waits in a FIFO queue. Each queue lets only a few into the next, so a long one delays no others."""
         async with self._turns.setdefault(among, trio.Semaphore(at_once)):
             yield

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli.compose import env_file
-from cli.compose.variables import VariableError, replaced
+from cli.compose.variables import VariableError, interpolate
 
 VARIABLES = {"A": "a", "E": "", "LONG_1": "x"}
 
@@ -33,25 +33,25 @@ def quiet(name: str) -> None:
     ],
 )
 def test_forms(text: str, expected: str) -> None:
-    assert replaced(text, VARIABLES, quiet) == expected
+    assert interpolate(text, VARIABLES, quiet) == expected
 
 
 @given(st.text())
 def test_doubled_dollars_keep_any_text(text: str) -> None:
-    assert replaced(text.replace("$", "$$"), {}, quiet) == text
+    assert interpolate(text.replace("$", "$$"), {}, quiet) == text
 
 
 @given(st.text(alphabet="a${}:-?+A", max_size=40))
 def test_any_text_gives_a_text_or_one_kind_of_error(text: str) -> None:
     try:
-        replaced(text, {"A": "v", "a": "w"}, quiet)
+        interpolate(text, {"A": "v", "a": "w"}, quiet)
     except VariableError:
         return
 
 
 @given(st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,9}", fullmatch=True), st.text())
 def test_values_are_not_replaced_again(name: str, value: str) -> None:
-    assert replaced(f"<${{{name}}}>", {name: value}, quiet) == f"<{value}>"
+    assert interpolate(f"<${{{name}}}>", {name: value}, quiet) == f"<{value}>"
 
 
 @given(st.text(alphabet="ab =\"'#\n$\\", max_size=60))

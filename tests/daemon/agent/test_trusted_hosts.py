@@ -20,7 +20,7 @@ from daemon.node.host import view as host_view
 from daemon.node.host.saved_view import SavedView
 from daemon.server.fairwayd import keep_private
 from daemon.state.draft import Draft
-from daemon.state.permissions import LOG_RECEIVER, Requester, refused, required_access
+from daemon.state.permissions import LOG_RECEIVER, Requester, denied_access, required_access
 from net.firewall.chains import fixed_chains
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
@@ -129,10 +129,10 @@ def test_operators_may_limit_where_logs_go_on_a_host() -> None:
     own = objects.HostPermissions()
     asked = required_access(spec)
     assert [ask.value for ask in asked] == ["tcp+tls://127.0.0.1:6514", "/etc/ssl/private/host.pem"]
-    assert not refused(asked, asker, "node", own, [])
-    assert refused(asked, asker, "node", own, [limit]) == list(asked)
+    assert not denied_access(asked, asker, "node", own, [])
+    assert denied_access(asked, asker, "node", own, [limit]) == list(asked)
     files = objects.Permission(kind=LOG_RECEIVER, value="/etc/ssl")
-    assert refused(asked, asker, "node", own, [limit, files]) == [asked[0]]
+    assert denied_access(asked, asker, "node", own, [limit, files]) == [asked[0]]
     journal = objects.ContainerSpec(logging=objects.Logging(driver=objects.Logging.DRIVER_JOURNALD))
     elsewhere = objects.ContainerSpec(
         logging=objects.Logging(

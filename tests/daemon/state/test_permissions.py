@@ -6,7 +6,7 @@ import pytest
 
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
-from daemon.state.permissions import HostAccess, Requester, confines, refused, required_access
+from daemon.state.permissions import HostAccess, Requester, confines, denied_access, required_access
 from daemon.workloads.commands.nodes import plan_remove_node
 from daemon.workloads.commands.permissions import permission_views, plan_allow, plan_disallow
 from proto import control_pb2 as control
@@ -84,13 +84,13 @@ def test_dockers_socket_is_left_out_with_words_on_what_to_do_instead() -> None:
 )
 def test_a_permission_reaches_its_own_hosts_apps_and_paths(permission: Permission, allowed: bool) -> None:
     ask = HostAccess(Permission.KIND_MOUNT, "/srv/media", writable=True)
-    assert (not refused([ask], WEB, "here", HostPermissions(), [permission])) == allowed
+    assert (not denied_access([ask], WEB, "here", HostPermissions(), [permission])) == allowed
 
 
 def test_a_hosts_configuration_adds_to_what_the_cluster_allows() -> None:
     asked = required_access(spec(mounts=[bind("/srv")], host_network=True).container)
-    assert len(refused(asked, WEB, "here", HostPermissions(), [])) == 2
-    assert not refused(asked, WEB, "here", HostPermissions(mounts=["/srv"], host_network=True), [])
+    assert len(denied_access(asked, WEB, "here", HostPermissions(), [])) == 2
+    assert not denied_access(asked, WEB, "here", HostPermissions(mounts=["/srv"], host_network=True), [])
 
 
 def test_capabilities_and_profiles_are_free_until_somebody_limits_them() -> None:

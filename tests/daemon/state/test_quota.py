@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.leader.orchestration.controller import relevant
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from daemon.state.tasks import ended
@@ -54,7 +54,9 @@ def test_tasks_beyond_the_quota_wait_and_say_what_would_be_enough() -> None:
     assert len(model.serving()) == 2
     words = "the quota of tenant default allows 2 tasks: 2 are in use; `fairway quota set default --tasks 3`"
     assert waiting(model).startswith(words)
-    entry = next(each for each in why(model.store, why_pb2.WhyRequest(target="web"), 0).tasks if not each.node)
+    entry = next(
+        each for each in explain_placement(model.store, why_pb2.WhyRequest(target="web"), 0).tasks if not each.node
+    )
     assert entry.reason.startswith(words)
     count = len(model.batches)
     set_quota(model, tasks=3)
@@ -269,7 +271,7 @@ def test_devices_count_and_their_holders_in_other_tenants_are_not_named() -> Non
         model.settle()
     assert used(model, "red").devices == used(model, "blue").devices == 1
     assert "`fairway quota set red --gpus 2` would be enough" in waiting(model)
-    told = str(why(model.store, why_pb2.WhyRequest(target="blueapp/web"), model.now_unix_ms))
+    told = str(explain_placement(model.store, why_pb2.WhyRequest(target="blueapp/web"), model.now_unix_ms))
     assert "a task of another tenant" in told
     assert "redapp" not in told
 

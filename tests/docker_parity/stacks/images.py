@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from lab import images
-from lab.conda_programs import packaged
-from lab.debian_packages import add_program, unpacked
+from lab.conda_programs import fetch_program
+from lab.debian_packages import add_program, unpack_packages
 from lab.images import base_root
 from lab.layout import CACHE
 from lab.oci_archive import RootFilesystem
@@ -62,12 +62,12 @@ class Image:
 
 def _from_debian(name: str, packages: str, *patterns: str, with_libraries: bool = True) -> RootFilesystem:
     root = base_root()
-    add_files(root, unpacked(name, packages.split(), with_libraries), *patterns)
+    add_files(root, unpack_packages(name, packages.split(), with_libraries), *patterns)
     return root
 
 
 def _from_conda(name: str, package: str) -> RootFilesystem:
-    root, program = base_root(), packaged(name, package)
+    root, program = base_root(), fetch_program(name, package)
     add_program(root, program, f"usr/bin/{name}", program.parents[1])
     return root
 
@@ -83,7 +83,7 @@ def _wordpress() -> RootFilesystem:
         *(f"usr/lib/apache2/modules/{each}.so" for each in modules),
         *(f"usr/lib/php/*/{each}.so" for each in ("ctype", "mysqlnd", "mysqli", "opcache", "xml")),
     )
-    tree = unpacked("wordpress", ["wordpress"], with_libraries=False)
+    tree = unpack_packages("wordpress", ["wordpress"], with_libraries=False)
     add_files(root, tree, "usr/share/wordpress/**/*.php", "usr/share/wordpress/**/*.json")
     return root
 
@@ -98,7 +98,9 @@ def _rabbitmq() -> RootFilesystem:
 
 def _gitea() -> RootFilesystem:
     root = _from_conda("gitea", "gitea")
-    add_files(root, unpacked("git", ["git", "dumb-init"], with_libraries=False), "usr/bin/git", "usr/bin/dumb-init")
+    add_files(
+        root, unpack_packages("git", ["git", "dumb-init"], with_libraries=False), "usr/bin/git", "usr/bin/dumb-init"
+    )
     return root
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from net.desired_changes import DesiredIndex
 from net.firewall.balancing import packed
-from net.firewall.policy import Connection, Party, itself, within
+from net.firewall.policy import Connection, Party, is_in_cidr, is_to_itself
 from net.firewall.policy_chains import (
     CIDR,
     HOST,
@@ -67,7 +67,7 @@ class Kernel:
         if target.kind != "task":
             return True, counted
         node = self._node(target)
-        trusted = any(within(source.address, each) for each in CONFIG.trusted_cidrs)
+        trusted = any(is_in_cidr(source.address, each) for each in CONFIG.trusted_cidrs)
         if source.kind == "outside" and not connection.published and not trusted:
             return False, counted
         return self._passes(node, INGRESS, target.address, connection, counted), counted
@@ -93,7 +93,7 @@ class Kernel:
         name = str(ruleset.elements["tasks"][packed(address)]) + ("_ipv6" if connection.ipv6 else "")
         names = [rule.comment.rpartition(" ")[2] for rule in ruleset.chains[name].rules if "members" in rule.comment]
         return any(packed(connection.source.address) in ruleset.elements[f"net_{each}"] for each in names) or (
-            connection.source.kind == "host" or itself(connection)
+            connection.source.kind == "host" or is_to_itself(connection)
         )
 
     def _run(
@@ -132,15 +132,15 @@ class Kernel:
         ours = other.kind != "outside" and not (other.kind == "host" and group.direction == EGRESS)
         if line.other == CIDR:
             assert line.peer is not None
-            return (not ours and within(other.address, line.peer.cidr)) and not any(
-                within(other.address, each) for each in line.peer.excepted
+            return (not ours and is_in_cidr(other.address, line.peer.cidr)) and not any(
+                is_in_cidr(other.address, each) for each in line.peer.excepted
             )
         if line.other in (SERVICE, NETWORK):
             return ours and packed(other.address) in ruleset.elements[line.name]
         return {
             "": True,
             HOST: other.kind == "host",
-            ITSELF: itself(connection),
+            ITSELF: is_to_itself(connection),
             PUBLISHED: connection.published,
             OUTSIDE: other.kind == "outside",
             PEER_DNS: False,

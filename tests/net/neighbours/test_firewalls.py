@@ -12,7 +12,7 @@ import pytest
 from daemon.monitoring.doctor.findings.other_programs import other_program_findings
 from daemon.node.host.other_programs import OtherPrograms, saved_firewalls
 from net.addresses import GATEWAY_ADDRESS
-from net.neighbours.firewalls import closed_inputs, in_the_way, locked
+from net.neighbours.firewalls import closed_inputs, in_the_way, locked_tables
 from net.netlink.namespaces import within_namespace
 from tests.net.one_host import DESIRED, UNDERLAY
 from tests.net.world import CLIENT, HostProcess, World, ask, ask_by_udp, succeeds, wait_until
@@ -176,11 +176,11 @@ def test_a_table_that_only_its_owner_may_change_does_not_keep_others_closed(host
         host.start()
         host.call("apply", DESIRED)
         wait_until(lambda: host.shell("iptables -S").count("fairway fw ") == 4, "Docker's chain lets packets pass")
-        tables = within_namespace(host.namespace, lambda: locked("fw"))
+        tables = within_namespace(host.namespace, lambda: locked_tables("fw"))
         (finding,) = other_program_findings(OtherPrograms(locked_firewalls=tuple(tables)), (), in_cluster=True)
         assert "table firewalld" in finding.message
         assert within_namespace(host.namespace, lambda: in_the_way("fw")) == []
-    assert within_namespace(host.namespace, lambda: locked("fw")) == []
+    assert within_namespace(host.namespace, lambda: locked_tables("fw")) == []
 
 
 @pytest.mark.parametrize(("rules", "noted"), [(DOCKER, False), (UFW, True), (OWN, True)], ids=["docker", "ufw", "own"])

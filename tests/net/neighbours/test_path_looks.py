@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import pytest
 
-from net.conntrack.stale import ConnectionsSweep, nobodys
+from net.conntrack.stale import ConnectionsSweep, unowned_addresses
 from net.model import DesiredNetwork, LocalTask
 from net.neighbours.filters import other_filters
 from net.neighbours.networks import host_networks
@@ -139,8 +139,8 @@ def test_another_machine_with_the_same_address_is_found(space: Space) -> None:
 
 def test_addresses_of_nobody_are_those_within_a_block_that_nobody_has() -> None:
     asked = ["10.112.1.11", "10.112.1.50", "10.112.1.1", "10.112.1.99", "10.112.9.9", "10.120.0.1", "192.0.2.1"]
-    assert nobodys(asked, DESIRED) == {"10.112.1.99"}
-    assert nobodys([ipv6(address) for address in asked[:-1]] + ["2001:db8::1"], DESIRED) == {"10.112.1.99"}
+    assert unowned_addresses(asked, DESIRED) == {"10.112.1.99"}
+    assert unowned_addresses([ipv6(address) for address in asked[:-1]] + ["2001:db8::1"], DESIRED) == {"10.112.1.99"}
 
 
 def test_connections_to_nobody_are_forgotten_at_the_second_look(space: Space) -> None:

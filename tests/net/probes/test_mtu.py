@@ -18,7 +18,7 @@ from net.probes.mtu_plan import (
     HOSTS_A_ROUND_MAX,
     REDUCED_A_ROUND_MAX,
     largest_bytes,
-    narrowed,
+    narrow_range,
     route_mtu_bytes,
     sample,
     sections,
@@ -56,7 +56,7 @@ def test_a_search_finds_the_size_to_the_byte_in_a_few_steps(carried: int) -> Non
     through, swallowed, steps = 576, 1500, 0
     while tried := sections(through, swallowed):
         assert tried == sorted(tried) and through < tried[0] and tried[-1] < swallowed
-        through, swallowed = narrowed(tried, {size for size in tried if size <= carried}, through, swallowed)
+        through, swallowed = narrow_range(tried, {size for size in tried if size <= carried}, through, swallowed)
         steps += 1
     assert (through, swallowed) == (carried, carried + 1)
     assert steps <= 4

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from net.probes import silence as limits
-from net.probes.silence import PING_INTERVAL_S, Silence, avoided
+from net.probes.silence import PING_INTERVAL_S, Silence, avoided_endpoints
 from tests.net.world import ENDPOINTS
 
 HOST = "10.112.2.1"
@@ -107,4 +107,4 @@ def test_the_number_of_awaited_hosts_is_bounded() -> None:
 )
 def test_a_service_always_keeps_a_backend(silent: tuple[str, ...], unready: str, expected: list[str]) -> None:
     endpoints = [replace(each, ready=each.task_id != unready) for each in ENDPOINTS]
-    assert [each.task_id for each in avoided(endpoints, silent)] == expected
+    assert [each.task_id for each in avoided_endpoints(endpoints, silent)] == expected

@@ -92,7 +92,7 @@ def test_a_runtime_that_the_host_does_not_have_is_named(settings: RuntimeSetting
 @pytest.mark.root
 def test_only_what_is_installed_is_offered() -> None:
     named = ("no-such-runtime", "io.containerd.kata.v2", "io.containerd.runc.v1")
-    assert oci_runtimes.installed(named) == ["runc", "io.containerd.runc.v1"]
+    assert oci_runtimes.installed_runtimes(named) == ["runc", "io.containerd.runc.v1"]
     assert oci_runtimes.program_of("io.containerd.kata-qemu.v2") == "containerd-shim-kata-qemu-v2"
     with pytest.raises(errors.MissingFeature, match="containerd-shim-kata-v2"):
         oci_runtimes.find("io.containerd.kata.v2", named, Path("/run/x"))

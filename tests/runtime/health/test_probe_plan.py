@@ -17,8 +17,8 @@ from runtime.health.probe_plan import (
     ProbeState,
     after_probe,
     is_over,
-    needed,
     pace_of,
+    successes_needed,
     wait_ms,
 )
 
@@ -77,7 +77,7 @@ def test_a_task_that_flaps_has_to_pass_twice_as_often_each_time() -> None:
 
 def test_a_failure_amid_the_successes_begins_anew() -> None:
     state = follow(Kind.READY, "+---+---")
-    assert needed(PACE, state) == 2
+    assert successes_needed(PACE, state) == 2
     assert follow(Kind.READY, "+-+", state=state).verdict is False
     assert follow(Kind.READY, "+-++", state=state).verdict is True
 
@@ -85,7 +85,7 @@ def test_a_failure_amid_the_successes_begins_anew() -> None:
 def test_a_loss_after_a_steady_time_is_no_flapping() -> None:
     state = follow(Kind.READY, "+---+---++")
     later = follow(Kind.READY, "---", state=state, began_ms=STEADY_MS + 1_000_000)
-    assert needed(PACE, later) == 1
+    assert successes_needed(PACE, later) == 1
 
 
 @given(st.lists(st.booleans(), max_size=300), st.integers(1, 5), st.integers(1, 5), st.integers(1, 600_000))
@@ -95,7 +95,7 @@ def test_what_is_asked_of_a_task_is_bounded(
     pace, state = Pace(interval_ms, 100, failures, successes), ProbeState()
     for number, passed in enumerate(results):
         before, state = state, after_probe(Kind.READY, pace, state, passed, number * interval_ms)
-        assert successes <= needed(pace, state) <= max(successes, HOLD_MS_MAX // interval_ms)
+        assert successes <= successes_needed(pace, state) <= max(successes, HOLD_MS_MAX // interval_ms)
         if before.verdict is True and state.verdict is False:
             assert not any(results[number + 1 - failures : number + 1])
         if before.verdict is not True and state.verdict is True:

@@ -36,8 +36,8 @@ def test_the_resolved_address_is_checked(scheme: str, tmp_path: Path, monkeypatc
         logging = objects.Logging(driver=log_receivers.DRIVERS[driver], options={key: f"{scheme}://localhost:{port}"})
         spec = objects.ContainerSpec(logging=logging)
         request = ContainerRequest("t", "", spec, objects.Resources(), own_log_receiver=False)
-        receivers.keep(tmp_path, receivers.of(request, "t", "host"))
-        sender = sender_to(receivers.kept(tmp_path), trio.CapacityLimiter(1))
+        receivers.keep(tmp_path, receivers.from_request(request, "t", "host"))
+        sender = sender_to(receivers.load_saved(tmp_path), trio.CapacityLimiter(1))
         try:
             await sender.send([LogLine(unix_ns=1, text=b"one")])
         finally:

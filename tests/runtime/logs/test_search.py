@@ -62,7 +62,7 @@ def search(folder: Path, asked: LogSearch, choice: LogChoice = ALL) -> list[LogL
 
 
 def by_reading(folder: Path, asked: LogSearch, choice: LogChoice) -> list[LogLine]:
-    checked = log_search.checked(asked, follow=False)
+    checked = log_search.compile_search(asked, follow=False)
     read = reader.LogReader(folder, ALL if asked.pattern else choice, False)
     lines = [line for batch in iter(read.read, None) for line in batch] + read.rest()
     lines = list(filter(choice.has, lines))

@@ -108,7 +108,7 @@ def test_syslog_gets_every_line(tmp_path: Path, way: str) -> None:
 @pytest.mark.root
 @pytest.mark.parametrize("way", ["unix", "tcp"])
 def test_rsyslog_reads_what_it_is_sent(tmp_path: Path, way: str) -> None:
-    tree = debian_packages.unpacked("rsyslog", ["rsyslog", "libestr0", "libfastjson4"], with_libraries=False)
+    tree = debian_packages.unpack_packages("rsyslog", ["rsyslog", "libestr0", "libfastjson4"], with_libraries=False)
     modules = next(tree.glob("usr/lib/*/rsyslog"))
     listens = tmp_path / ("log" if way == "unix" else "port")
     tcp = f'address="127.0.0.1" port="0" listenPortFileName="{listens}"'

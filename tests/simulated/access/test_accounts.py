@@ -77,14 +77,14 @@ def test_an_invitation_works_once_and_replaces_no_context(single: Cluster) -> No
 
 
 def test_a_lost_reply_does_not_use_up_an_invitation(single: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    line, ask = invite(single, "anna", "--valid", "1h"), exchange._ask
+    line, ask = invite(single, "anna", "--valid", "1h"), exchange._send_request
 
     def interrupted(*arguments: Any) -> None:
         ask(*arguments)
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(exchange, "_ask", interrupted)
+        patch.setattr(exchange, "_send_request", interrupted)
         refusal(single, *line, code=130)
     assert states(single)["anna"] == "active"
     single.hosts[0].jump_clock(7200)

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from daemon.node.identity.authority import cluster_of
-from daemon.operations.backup.data.plan import running
+from daemon.operations.backup.data.plan import running_subjects
 from daemon.state import backup_retention
-from lab.conda_programs import packaged
+from lab.conda_programs import fetch_program
 from tests.simulated.backups import PASSWORD
 from tests.simulated.data_backups.app import database, read, status, write
 from tests.simulated.data_backups.real_restic import RealRepository, Restic, real_restic
@@ -46,7 +46,7 @@ RESTICS = ("Debian's", "conda-forge's")  # 0.14, and 0.18 or later
 @contextlib.contextmanager
 def restic_of(name: str, folder: Path, patch: pytest.MonkeyPatch) -> Iterator[Restic]:
     """For all simulated hosts. To be entered before the simulation."""
-    with real_restic(folder / "repository", packaged("restic").parent if name == RESTICS[1] else None) as restic:
+    with real_restic(folder / "repository", fetch_program("restic").parent if name == RESTICS[1] else None) as restic:
 
         def repository(machine: SimulatedMachine, access: Any) -> RealRepository:
             return RealRepository(restic, access, lambda: machine.clock.unix_ns() // 1_000_000)
@@ -98,7 +98,7 @@ class History:
         """Waits until no backup is under way, and notes what the last good one has."""
         cluster = self._cluster
         cluster.sleep(1)
-        cluster.wait_stored(lambda: not running(cluster.store), "no backup is under way")
+        cluster.wait_stored(lambda: not running_subjects(cluster.store), "no backup is under way")
         if (good := status(Data(cluster, "db/data")).good.snapshot.id) != self._good_id:
             self._good_id, self._good_rows = good, self._rows
 
@@ -227,7 +227,7 @@ class History:
         copy = self._beside()
         copy.fairway("volume", "backup", "db/data")
         copy.fairway("backup", "cluster", "--to", "offsite")
-        copy.wait_stored(lambda: not running(copy.store), "no backup is under way")
+        copy.wait_stored(lambda: not running_subjects(copy.store), "no backup is under way")
         made, history = status(Data(copy, "db/data")).good.snapshot.id, cluster_of(copy.store).histories[-1]
         copy.hosts[0].cut_power()
         listed = self._cluster.json("volume", "backups", "db/data")

@@ -90,7 +90,7 @@ class FakeRepository:
         (await self._open(locks=True)).passwords.append(password)
 
     async def snapshots(self) -> list[BackupSnapshot]:
-        return tags.joined(deepcopy(each) for each, _ in (await self._open()).snapshots.values())
+        return tags.merge_dumps(deepcopy(each) for each, _ in (await self._open()).snapshots.values())
 
     async def stored_bytes(self, cluster_id: str, tenant: str) -> int:
         snapshots = (await self._open()).snapshots.values()

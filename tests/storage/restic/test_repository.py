@@ -22,9 +22,9 @@ from typing import Any
 import pytest
 import trio
 
-from daemon.state.backup_retention import covered
-from lab.conda_programs import packaged
-from lab.debian_packages import library_folders, unpacked
+from daemon.state.backup_retention import retained_ids
+from lab.conda_programs import fetch_program
+from lab.debian_packages import library_folders, unpack_packages
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
 from storage.errors import NoSpace
@@ -58,7 +58,7 @@ def version(request: pytest.FixtureRequest) -> Iterator[None]:
     """Debian 12 has restic 0.14, and conda-forge 0.18 or later."""
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "conda-forge's":
-            patch.setenv("PATH", f"{packaged('restic').parent}:{os.environ['PATH']}")
+            patch.setenv("PATH", f"{fetch_program('restic').parent}:{os.environ['PATH']}")
         yield
 
 
@@ -299,7 +299,7 @@ def test_keep_covers_all_that_restic_would_keep(real: Repository, data: Path, tm
         rules = [f"--keep-{name}={count}" for name, count in keep.items()]
         (group,) = json.loads(restic("forget", "--dry-run", "--json", *rules))
         by_restic = {each["id"] for each in group["keep"]}
-        own = covered(snapshots, BackupPolicy(keep=keep, time_zone="Europe/Berlin"))
+        own = retained_ids(snapshots, BackupPolicy(keep=keep, time_zone="Europe/Berlin"))
         assert by_restic <= own <= {*by_restic, snapshots[0].id}, keep
 
 
@@ -448,7 +448,7 @@ def test_restic_gets_no_secret_as_an_argument_and_follows_no_link(tmp_path: Path
 @pytest.fixture
 def sftp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[dict[str, str]]:
     """Fields of an access to OpenSSH's server on loopback."""
-    tree = unpacked("openssh", PACKAGES)
+    tree = unpack_packages("openssh", PACKAGES)
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{tree}/usr/bin")
     for name in ("host", "client"):
         subprocess.run(["ssh-keygen", "-qN", "", "-t", "ed25519", "-f", tmp_path / name], check=True)

@@ -17,7 +17,7 @@ from daemon.node.errors import Refused
 from daemon.state.claims import has_held_data
 from proto import objects_pb2 as objects
 from proto.process import durable
-from spec.volumes.storage import BLOCK, MEMORY, settled
+from spec.volumes.storage import BLOCK, MEMORY, with_explicit_file_system
 from spec.volumes.trash import (
     can_be_kept,
     in_trash,
@@ -167,7 +167,7 @@ class User(DataCommands):
         """Often in the middle of a move or a conversion, and sometimes for longer than the leases."""
         cluster, machine = self.cluster, self.random.choice(self.cluster.up)
         if name := self._volume(is_movable):
-            storage = settled(STORAGES[self.random.choice(["ext4", "btrfs", "plain"])])
+            storage = with_explicit_file_system(STORAGES[self.random.choice(["ext4", "btrfs", "plain"])])
             change = self.random.choice([{}, {"move": machine.name}, {"convert": storage}])
             self._note(*change)
             machine = self.random.choice([machine, cluster.machines[cluster.volumes[name].node_id]])

@@ -31,10 +31,10 @@ def to_delete(entries: Sequence[Entry], oldest_unix_ms: int, bytes_max: int) -> 
     recent = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
     if _size(recent) <= bytes_max:
         return expired
-    return [*expired, *_beyond(recent, int(bytes_max * FILL_AFTER_TRIM), _SHARES)]
+    return [*expired, *_excess_entries(recent, int(bytes_max * FILL_AFTER_TRIM), _SHARES)]
 
 
-def _beyond(
+def _excess_entries(
     entries: Sequence[Entry], room_bytes: int, shares: Sequence[Callable[[Entry], Hashable]]
 ) -> Iterator[Entry]:
     if not shares:
@@ -47,7 +47,7 @@ def _beyond(
     for entry in entries:
         groups.setdefault(shares[0](entry), []).append(entry)
     for done, group in enumerate(sorted(groups.values(), key=_size)):
-        lost = list(_beyond(group, room_bytes // (len(groups) - done), shares[1:]))
+        lost = list(_excess_entries(group, room_bytes // (len(groups) - done), shares[1:]))
         room_bytes -= _size(group) - _size(lost)
         yield from lost
 

@@ -361,7 +361,7 @@ def _poll(
         return now, round_
     nodes = draft.store.table(objects.Node).by_id()
     after_ms = 0 if state.asked else cluster.rebalance.after_ms or QUIET_PERIOD_MS
-    if not state.asked and not _quiet(draft, nodes.values(), after_ms):
+    if not state.asked and not _is_quiet(draft, nodes.values(), after_ms):
         return now, round_
     services = in_scope(draft.store, state.service_id if state.asked else "")
     balance = Balance(draft, nodes)
@@ -417,7 +417,7 @@ def move_in_progress(draft: Draft, task: objects.Task) -> bool:
     return any(other.meta.id != task.meta.id and not ended(other) for other in others)
 
 
-def _quiet(draft: Draft, nodes: Iterable[objects.Node], after_ms: int) -> bool:
+def _is_quiet(draft: Draft, nodes: Iterable[objects.Node], after_ms: int) -> bool:
     """Returns whether no host has changed state recently and no task is pending."""
     if any(node.state_since_unix_ms > draft.now_unix_ms - after_ms for node in nodes):
         return False

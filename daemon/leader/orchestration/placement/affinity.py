@@ -78,7 +78,7 @@ class AffinityRules:
                 yield self._required_filter(affinity)
         for guard in self._guards:
             counts = guard.tasks.by_group(guard.same)[self._hosts.groups(guard.same)[0]]
-            where = _where(guard.same)
+            where = _format_topology(guard.same)
             reason = f"a task of {guard.service}, which keeps {self._service} away{where}"
             remedy = f"move {guard.service} elsewhere, or remove its anti_affinity"
             yield Filter(
@@ -126,7 +126,7 @@ class AffinityRules:
 
     def _required_filter(self, affinity: objects.Affinity) -> Filter:
         flags = self._near_flags(affinity)
-        where = _where(topology_keys(affinity))
+        where = _format_topology(topology_keys(affinity))
         if affinity.anti:
             reason = f"a task of {affinity.service}{where}"
             remedy = f"move {affinity.service} elsewhere, or make the anti_affinity optional"
@@ -150,7 +150,7 @@ def _signed_weight(affinity: objects.Affinity) -> int:
     return max(affinity.weight, 1) * (-1 if affinity.anti else 1)
 
 
-def _where(keys: tuple[str, ...]) -> str:
+def _format_topology(keys: tuple[str, ...]) -> str:
     if keys == (HOST_KEY,):
         return ""
     return f" at the same {' and '.join(key.removeprefix(constraints.LABEL_PREFIX) for key in keys)}"

@@ -12,7 +12,7 @@ from daemon.state.claims import needs_claim, unavailable_reason
 from daemon.state.companions import format_shared, is_companion, task_to_join
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
-from daemon.state.handover import data_host, inherited, waits_for_holder, waits_to_inherit
+from daemon.state.handover import data_host, inherited_owner, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.layers import take_layer
 from daemon.state.pending_reasons import PER_NODE_MAX, Refusal
@@ -103,7 +103,9 @@ def candidate_of(
         if node_id not in nodes:
             return "the target host has left the cluster"
     if not is_companion(spec_of(task)):
-        return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, task, volumes, nodes, node_id))
+        return Candidate(
+            task, image, volumes, node_id, home=home, barred=_hosts_without_room(draft, task, volumes, nodes, node_id)
+        )
     owner = task_to_join(draft, task, nodes)
     if isinstance(owner, str):
         return owner
@@ -117,7 +119,12 @@ def candidate_of(
                 f"{format_shared(spec_of(task))} it shares, on {here}"
             )
     return Candidate(
-        task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, task, volumes, nodes, owner.node_id)
+        task,
+        image,
+        volumes,
+        owner.node_id,
+        owner.meta.id,
+        barred=_hosts_without_room(draft, task, volumes, nodes, owner.node_id),
     )
 
 
@@ -139,17 +146,17 @@ def begins_afresh(draft: Draft, task: objects.Task) -> bool:
     return not takes_over and not task.HasField("move") and all(map(gone, in_slot))
 
 
-def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
+def unplaced_volumes(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
     """Returns the volumes that still need space in a pool."""
     return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
 
 
-def _barred(
+def _hosts_without_room(
     draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str
 ) -> Barred:
     """Returns the hosts without room for the task's spec or new volumes. `only`: the one allowed host, if any."""
     full = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
-    if not (new := unplaced(volumes)):
+    if not (new := unplaced_volumes(volumes)):
         return full
     hosts = [only] if only else nodes
     return (*full, *((node_id, why) for node_id in hosts if (why := draft.pools.refusal(nodes[node_id], new))))
@@ -204,7 +211,7 @@ def assign(
     edited.permission_scope = scope_on(node.meta.id, task, draft.strictness, permissions_of(draft.store))
     edited.devices.extend(devices)
     edited.shares_with = candidate.shares_with
-    edited.inherits = inherited(draft, task, node.meta.id)
+    edited.inherits = inherited_owner(draft, task, node.meta.id)
     succeed(draft, edited, candidate.image)
     hand_to(draft, task, candidate.image, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest

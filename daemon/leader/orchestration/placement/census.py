@@ -12,7 +12,7 @@ from functools import cached_property
 from daemon.leader.orchestration.placement.host_table import HostTable
 from daemon.leader.orchestration.placement.hosts import Hosts, Numbers, table_of
 from daemon.leader.orchestration.placement.scheduler import Related, Scheduler
-from daemon.leader.orchestration.placement.task_locations import Name, guarding, name_in_app
+from daemon.leader.orchestration.placement.task_locations import Name, anti_affinities, name_in_app
 from daemon.state.allocator import host_ports
 from daemon.state.draft import Draft
 from daemon.state.permissions import permissions_of
@@ -158,7 +158,7 @@ class Census:
         tasks = (task for task in differing.values() if task is not None)
         permissions = permissions_of(draft.store)
         isolated = draft.strictness.isolated
-        return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
+        return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related_tasks)
 
     def quotas(self, pending: Iterable[Task]) -> Quotas:
         """Returns the quota accounting needed to place these tasks."""
@@ -180,7 +180,7 @@ class Census:
         found = [task for task in stored if task.meta.id not in self._changed]
         return found + [task for task in self._changed.values() if task is not None and matches(task)]
 
-    def _related(self, task: Task) -> Iterator[Related]:
+    def _related_tasks(self, task: Task) -> Iterator[Related]:
         """Yields the stored tasks that matter to this one, each once per pass."""
         if not self._is_new((task.service_id, task.generation, bool(spec_of(task).resources.devices))):
             return
@@ -235,7 +235,7 @@ def _unusual(task: Task) -> tuple[str, ...]:
 def _keeps_away(task: Task) -> list[Name]:
     if not spec_of(task).HasField("placement") or not wanted(task) or not assigned(task):
         return []
-    return [name_in_app(task, affinity.service) for affinity in guarding(task)]
+    return [name_in_app(task, affinity.service) for affinity in anti_affinities(task)]
 
 
 def _ports(task: Task) -> list[tuple[str, int]]:

@@ -14,7 +14,7 @@ from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.node.errors import Refused
 from daemon.state import lookup
 from daemon.state.budget import drain_waits
-from daemon.state.constraint_violations import misplaced
+from daemon.state.constraint_violations import misplaced_tasks
 from daemon.state.dependencies import dependency_wait, started_generations
 from daemon.state.draft import Draft
 from daemon.state.pending_reasons import Refusal
@@ -30,7 +30,7 @@ PENDING_EXAMINED_MAX = 50  # tasks per request; the rest are only counted
 HOSTS_SHOWN_MAX = 200  # per task; those with the fewest refusals first
 
 
-def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
+def explain_placement(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
     """Explains one task, or all wanted tasks of a service, merging equal answers. Raises Refused if there is none."""
     found = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
     store = unfiltered(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
@@ -53,11 +53,11 @@ def why(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.
         key = entry.SerializeToString(deterministic=True)
         entries.setdefault(key, entry).tasks.append(f"{task.app}/{task.meta.name}")
     reply.tasks.extend(entries.values())
-    reply.scaled.extend(_scaled(store, found))
+    reply.scaled.extend(_autoscaled_services(store, found))
     return reply
 
 
-def _scaled(store: Store, tasks: Iterable[objects.Task]) -> Iterator[why_pb2.WhyScaled]:
+def _autoscaled_services(store: Store, tasks: Iterable[objects.Task]) -> Iterator[why_pb2.WhyScaled]:
     for service_id in sorted({task.service_id for task in tasks}):
         service = store.get(objects.Service, service_id)
         if service is not None and service.spec.HasField("autoscale"):
@@ -108,7 +108,7 @@ def _entry(
 
 
 def _may_not_stay(task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    for _, why in misplaced([task], nodes):
+    for _, why in misplaced_tasks([task], nodes):
         tied = "its data is there" if named_volumes(spec_of(task)) else "it moves when another host fits"
         return f"it may no longer run there: {why}; {tied}"
     return ""

@@ -265,17 +265,17 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
     is_missing = np.zeros(hosts.count, dtype=np.bool_)
     for numbers in by_kind.values():
         of_kind = [requests[number] for number in numbers]
-        lacks = _lacking(hosts, of_kind)
+        lacks = _hosts_lacking_devices(hosts, of_kind)
         yield _filter(of_kind, lacks)
         is_missing |= lacks
     if len(by_kind) > 1:  # devices of two kinds may be the same thing
-        together = _lacking(hosts, requests) & ~is_missing
+        together = _hosts_lacking_devices(hosts, requests) & ~is_missing
         yield _filter(requests, together)
         is_missing |= together
     held = np.zeros(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
         held[row] = not is_missing[row] and hosts.devices.allot(row, requests) is None
-    reason = f"have {_asked(requests)} left, as tasks hold them"
+    reason = f"have {_format_requests(requests)} left, as tasks hold them"
     refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _REMEDY, hindrance=DEVICES_HELD)
     yield Filter(refusal, held, room=True, told=lambda row: _with_holders(hosts, row, requests, refusal, tenant))
 
@@ -284,19 +284,21 @@ _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
 
 
 def _filter(requests: Requests, lacks: Flags) -> Filter:
-    reason = f"have {_asked(requests)}"
+    reason = f"have {_format_requests(requests)}"
     remedy = "give {host} such a device with a CDI specification (`fairway host show {host}` lists those it has)"
-    return Filter(Refusal(f"devices {_asked(requests)}", f"does not {reason}", f"do not {reason}", remedy), lacks)
+    return Filter(
+        Refusal(f"devices {_format_requests(requests)}", f"does not {reason}", f"do not {reason}", remedy), lacks
+    )
 
 
-def _lacking(hosts: Hosts, requests: Requests) -> Flags:
+def _hosts_lacking_devices(hosts: Hosts, requests: Requests) -> Flags:
     lacks = np.ones(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
         lacks[row] = not hosts.devices.possible(row, requests)
     return lacks
 
 
-def _asked(requests: Requests) -> str:
+def _format_requests(requests: Requests) -> str:
     return " and ".join(dict.fromkeys(format_device_request(request) for request in requests))
 
 

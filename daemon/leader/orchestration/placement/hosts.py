@@ -86,11 +86,11 @@ class Hosts:
 
     def count_port(self, host: int, port: HostPort) -> int:
         """Returns how many ports published on that row equal or clash with this one."""
-        return sum(rows[host] for rows in self._clashing(port))
+        return sum(rows[host] for rows in self._clashing_rows(port))
 
     def hosts_with(self, port: HostPort) -> list[int]:
         """Returns the rows where the port is taken."""
-        return list(chain.from_iterable(self._clashing(port)))
+        return list(chain.from_iterable(self._clashing_rows(port)))
 
     def load(self, hosts: Numbers, cpu_millis: int, memory_bytes: int) -> Numbers:
         """Returns the reserved share of CPU or memory, whichever is larger, with this task added, in millionths."""
@@ -173,7 +173,7 @@ class Hosts:
         memory = self.memory_bytes.item(host) - self.memory_free_bytes.item(host) + memory_bytes
         return cpu / self._cpu_divisor.item(host), memory / self._memory_divisor.item(host)
 
-    def _clashing(self, port: HostPort) -> list[Counter[int]]:
+    def _clashing_rows(self, port: HostPort) -> list[Counter[int]]:
         return [rows for taken, rows in self._ports.get(port[:2], {}).items() if clash(port, taken)]
 
     def _offers(self) -> dict[int, Offer]:

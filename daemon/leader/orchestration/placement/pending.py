@@ -86,12 +86,12 @@ class Queue:
         groups: dict[tuple[str, str], list[PendingTask]] = {}
         for task in samples:
             if group := self._precedences.of(task).group:
-                groups.setdefault((task.app, group), []).extend(self._due(task.service_id))
+                groups.setdefault((task.app, group), []).extend(self._due_tasks(task.service_id))
             else:
-                alone.append([candidate] for candidate in self._due(task.service_id))
+                alone.append([candidate] for candidate in self._due_tasks(task.service_id))
         return heapq.merge(*alone, sorted(map(sorted, filter(None, groups.values()))))
 
-    def _due(self, service_id: str) -> Iterator[PendingTask]:
+    def _due_tasks(self, service_id: str) -> Iterator[PendingTask]:
         stored = self._stored[service_id].rows if service_id in self._stored else ()
         kept: Iterator[PendingTask] = (candidate for candidate in stored if candidate.age[1] not in self._changed)
         for candidate in heapq.merge(kept, sorted(self._new[service_id])) if service_id in self._new else kept:

@@ -123,7 +123,7 @@ class Preemption:
             return None
         there = self._occupant_table()
         for level in [ENDING, *there.levels_below(precedence.priority)]:
-            found = self._best(candidate.task, fits, level)
+            found = self._best_victims(candidate.task, fits, level)
             if found is not None:
                 return self._promise(candidate.task, *found)
         return None
@@ -133,7 +133,7 @@ class Preemption:
             self._occupants = _OccupantTable(self._scheduler, self._all, self._precedences)
         return self._occupants
 
-    def _best(self, task: objects.Task, fits: Flags, level: int) -> tuple[int, list[Occupant]] | None:
+    def _best_victims(self, task: objects.Task, fits: Flags, level: int) -> tuple[int, list[Occupant]] | None:
         rows = self._rows(task, fits, level)
         best: tuple[tuple[int, ...], int, list[Occupant]] | None = None
         for row in rows.tolist():
@@ -354,7 +354,7 @@ class _OccupantTable:
             host = hosts.index.get(task.node_id) if assigned(task) else None
             if host is None or (ended(task) and gone(task)):
                 continue
-            cpu_millis, memory_bytes, _ = _released(task)
+            cpu_millis, memory_bytes, _ = _freed_amount(task)
             self._rows[task.meta.id] = len(columns)
             self._tasks.setdefault(host, []).append(task)
             columns.append((host, cpu_millis, memory_bytes, ENDING if _ends(task) else precedences.priority(task)))
@@ -392,7 +392,7 @@ class _OccupantTable:
         tied = named_volumes(spec) or spec.HasField("stateful") or is_global(spec) or is_companion(spec)
         costly = precedence.group or tied
         return Occupant(
-            task, precedence.priority, _released(task), _ends(task), serving(task), bool(costly), age_key(task)
+            task, precedence.priority, _freed_amount(task), _ends(task), serving(task), bool(costly), age_key(task)
         )
 
 
@@ -400,7 +400,7 @@ def _ends(task: objects.Task) -> bool:
     return not wanted(task) or ended(task)
 
 
-def _released(task: objects.Task) -> Amount:
+def _freed_amount(task: objects.Task) -> Amount:
     if ended(task):
         return Amount(0, 0, 1)
     resources = spec_of(task).resources

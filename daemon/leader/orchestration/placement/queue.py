@@ -13,7 +13,13 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import chain
 
-from daemon.leader.orchestration.placement.candidate import assign, begins_afresh, candidate_of, ignores_slots, unplaced
+from daemon.leader.orchestration.placement.candidate import (
+    assign,
+    begins_afresh,
+    candidate_of,
+    ignores_slots,
+    unplaced_volumes,
+)
 from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.pending import Queue
 from daemon.leader.orchestration.placement.preemption import Preemption, PreemptionPlan, Spare
@@ -98,7 +104,7 @@ class _StartLimiter:
     def __init__(self, draft: Draft, turns: PlacementPass) -> None:
         self._draft = draft
         self._max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
-        self._uncounted = turns.census.where(_starting)
+        self._uncounted = turns.census.where(_is_starting)
         self._counts: Counter[str] = Counter()
 
     def allow(self, tenant: str) -> bool:
@@ -195,7 +201,7 @@ class PlacementPass:
                 lower.update(dict.fromkeys(service.meta.id for service in services))
         lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # a rollback may change its priority
         yield from self.census.of_services(lower)
-        yield from (task for task in self.census.where(_ending) if task.service_id not in lower)
+        yield from (task for task in self.census.where(_is_ending) if task.service_id not in lower)
 
     def attempt(self, unit: Unit) -> Attempt:
         """Tries to place the unit and reserves its resources; reserves nothing unless the whole unit fits."""
@@ -325,7 +331,7 @@ class PlacementPass:
         """Gets addresses, devices and pool space for the unit before any assignment. Returns what failed and why."""
         volumes: dict[str, list[objects.Volume]] = {}  # by node id
         for number, (candidate, node, _, _) in enumerate(found.placed):
-            if new := unplaced(candidate.volumes):
+            if new := unplaced_volumes(candidate.volumes):
                 volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new]
                 if refusal := self._draft.pools.refusal(node, volumes[node.meta.id]):
                     return candidate.task, f"{node.meta.name} {refusal.verb_one}"
@@ -360,11 +366,11 @@ def _priority(service: objects.Service) -> tuple[tuple[str, int]]:
     return ((service.meta.tenant, service.spec.precedence.priority),)
 
 
-def _starting(task: objects.Task) -> bool:
+def _is_starting(task: objects.Task) -> bool:
     return task.status.state < objects.TASK_STATE_RUNNING and assigned(task) and wanted(task)
 
 
-def _ending(task: objects.Task) -> bool:
+def _is_ending(task: objects.Task) -> bool:
     return not gone(task) and (ended(task) or not wanted(task))
 
 

@@ -124,7 +124,7 @@ class Scheduler:
             fixed = self._fixed_of(candidate)
         except Refused as error:
             return Placement(None, error.message)
-        best = self._tied_place(candidate.task, fixed, tied) if tied is not None else self._best(candidate, fixed)
+        best = self._tied_place(candidate.task, fixed, tied) if tied is not None else self._best_host(candidate, fixed)
         if best is None:
             return Placement(None, *self._explain(candidate, tied, fixed))
         self.promise(best, candidate.task)
@@ -303,7 +303,7 @@ class Scheduler:
             return None
         return host
 
-    def _best(self, candidate: Candidate, fixed: FixedFilters) -> int | None:
+    def _best_host(self, candidate: Candidate, fixed: FixedFilters) -> int | None:
         task = candidate.task
         resources = spec_of(task).resources
         asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)

@@ -44,7 +44,7 @@ class TaskLocations:
             if name in self._asked_for:
                 self._outdated()
             self._ids[name] = service_id
-        for affinity in guarding(task):
+        for affinity in anti_affinities(task):
             guards = self._guards.setdefault(name_in_app(task, affinity.service), {})
             key = (service_id, topology_keys(affinity))
             if key not in guards:
@@ -78,7 +78,7 @@ class TaskLocations:
         return AffinityRules(self._hosts, task, task.slot if own.has_slot(task.slot) else 0, own, find, others)
 
 
-def guarding(task: objects.Task) -> Iterator[objects.Affinity]:
+def anti_affinities(task: objects.Task) -> Iterator[objects.Affinity]:
     """Yields the task's required anti-affinities to other services."""
     for affinity in spec_of(task).placement.affinities:
         if affinity.required and affinity.anti and affinity.service not in ("", task.service):

@@ -246,7 +246,7 @@ def _fence(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="fenced", level=WARNING, message=f"task {task.meta.name} was {task.status.message}")
 
 
-def _unused(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
+def _unused_data_problems(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
     if found := around.unused.get(volume.meta.id):
         yield unused_data.problem_of(volume, found)
 
@@ -303,7 +303,7 @@ _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] 
     _copies,
     _takeover,
     _fence,
-    _unused,
+    _unused_data_problems,
     _setback,
     _started_anew,
     lambda volume, around: backups.volume_problems(volume, around.draft.now_unix_ms),

@@ -67,7 +67,7 @@ class Decision:
     message: str
 
 
-def needed(values: Sequence[float | None], target: float) -> int | None:
+def needed_replicas(values: Sequence[float | None], target: float) -> int | None:
     """Returns the number of tasks that a load needs, or None if it is unknown. `values` has one entry per slot."""
     known = [value for value in values if value is not None]
     if not known or target <= 0:
@@ -84,7 +84,7 @@ def needed(values: Sequence[float | None], target: float) -> int | None:
 
 def ask(loads: Sequence[Load], present: int) -> Recommendation:
     """Returns the recommendation of all metrics together. If one is unknown, it is never below the current count."""
-    found = [(needed(load.values, load.measure.target), load) for load in loads]
+    found = [(needed_replicas(load.values, load.measure.target), load) for load in loads]
     known = [(tasks, load) for tasks, load in found if tasks is not None]
     if not known:
         problem = next((load.problem for load in loads if load.problem), "")
@@ -95,7 +95,7 @@ def ask(loads: Sequence[Load], present: int) -> Recommendation:
         if tasks < present:
             why = f": {unknown.problem}" if unknown.problem else ""
             return Recommendation(present, f"no value of {unknown.measure.what} is known{why}, so no tasks are removed")
-    return Recommendation(tasks, _because(load))
+    return Recommendation(tasks, _describe_load(load))
 
 
 def decide(service: objects.Service, asked: Recommendation, history: History, now_ms: int) -> Decision:
@@ -119,7 +119,7 @@ def decide(service: objects.Service, asked: Recommendation, history: History, no
         rest = f"it waits until that has been so for {duration_text(scale.up_stabilisation_ms)}"
         return Decision(present, Autoscaling.STATE_WAITING, f"{because}; {rest}")
     if wanted < present:
-        if rolling(service):
+        if is_rolling_out(service):
             return Decision(present, Autoscaling.STATE_HELD, f"{because}; not during a rollout")
         window_ms = scale.stabilisation_ms or STABILISATION_MS_DEFAULT
         wanted = min(max(history.within(now_ms, window_ms, present, max), low), present)
@@ -134,7 +134,7 @@ def decide(service: objects.Service, asked: Recommendation, history: History, no
     return Decision(present, Autoscaling.STATE_STEADY, asked.because)
 
 
-def rolling(service: objects.Service) -> bool:
+def is_rolling_out(service: objects.Service) -> bool:
     """Returns whether a rollout of the service is in progress or stopped halfway."""
     if service.HasField("traffic"):
         return True
@@ -193,7 +193,7 @@ def _percent(load: Load) -> int:
     return min(round(100 * average / load.measure.target), 1_000_000)
 
 
-def _because(load: Load) -> str:
+def _describe_load(load: Load) -> str:
     average = load.average or 0.0
     known = sum(value is not None for value in load.values)
     format_value = load.measure.format_value

@@ -59,11 +59,13 @@ class LoadSmoother:
         elapsed_s = 0.0 if self._at_s is None else max(now_s - self._at_s, 0.0)
         self._at_s = now_s
         weight = 1.0 - math.exp(-elapsed_s / SMOOTHING_S)
-        self._values = {task_id: _mixed(self._values.get(task_id), load, weight) for task_id, load in loads.items()}
+        self._values = {
+            task_id: _blend_loads(self._values.get(task_id), load, weight) for task_id, load in loads.items()
+        }
         return self._values
 
 
-def _mixed(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
+def _blend_loads(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
     if before is None:
         return now
     mixed = deepcopy(now)

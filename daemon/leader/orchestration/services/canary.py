@@ -20,16 +20,16 @@ from spec.rollout import MILLION
 
 
 def value_in(load: TaskLoad, metric: objects.ScrapedMetric) -> float | None:
-    found = _scraped(load.scraped, metric_key(metric))
+    found = _scraped_value(load.scraped, metric_key(metric))
     return found.value if found is not None and found.known and math.isfinite(found.value) else None
 
 
 def problem_in(load: TaskLoad, metric: objects.ScrapedMetric) -> str:
-    found = _scraped(load.scraped, metric_key(metric))
+    found = _scraped_value(load.scraped, metric_key(metric))
     return found.problem if found is not None else ""
 
 
-def _scraped(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
+def _scraped_value(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
     return next((value for value in values if value.metric == key), None)
 
 

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Generic, NamedTuple, TypeVar
 
-from daemon.leader.orchestration.services.job_runs import completed, going
+from daemon.leader.orchestration.services.job_runs import active_runs, completed
 from daemon.state.companions import is_companion
-from daemon.state.constraint_violations import misplaced
+from daemon.state.constraint_violations import misplaced_tasks
 from daemon.state.draft import Draft, slot_of
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
@@ -94,7 +94,7 @@ def partition_replicas(
     if (
         is_companion(service.spec)
         or service.spec.zones.slots
-        or (found := _partition(draft, service, _serving)) is None
+        or (found := _partition(draft, service, _serving_task)) is None
     ):
         return None
     hosts = draft.store.table(objects.Node)
@@ -112,15 +112,15 @@ def partition_replicas(
             dirty.append(slot)
         elif clean_slot.constrained or clean_slot.node_id in in_pools:
             doubtful.append(clean_slot.task)
-    found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced(doubtful, nodes))])
+    found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced_tasks(doubtful, nodes))])
     return found
 
 
 def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Completed] | None:
     """Does the same for a job, but only while the latest run alone is active and has the current version."""
-    if [(run.number, run.generation) for run in going(service)] != [(service.run_count, service.generation)]:
+    if [(run.number, run.generation) for run in active_runs(service)] != [(service.run_count, service.generation)]:
         return None
-    if (found := _partition(draft, service, _completed)) is not None:
+    if (found := _partition(draft, service, _completed_slot)) is not None:
         latest = service.run_count
         kept = {run.number for run in service.runs}
         found.mark_dirty(
@@ -149,7 +149,7 @@ def _partition(
     return found
 
 
-def _serving(tasks: list[objects.Task]) -> ServingTask | None:
+def _serving_task(tasks: list[objects.Task]) -> ServingTask | None:
     present = [task for task in tasks if not (is_history(task) and gone(task))]
     if len(present) != 1 or (at_unix_ms := settled_at_unix_ms(task := present[0])) is None:
         return None
@@ -162,7 +162,7 @@ def _serving(tasks: list[objects.Task]) -> ServingTask | None:
     return ServingTask(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
 
 
-def _completed(tasks: list[objects.Task]) -> Completed | None:
+def _completed_slot(tasks: list[objects.Task]) -> Completed | None:
     if not all(ended(task) and gone(task) and task.run and not task.HasField("absence") for task in tasks):
         return None
     counts = Counter(task.run for task in tasks)

@@ -31,7 +31,7 @@ from spec.tenants import drain_wait_ms
 
 def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Stops the tied tasks of each draining host that has no movable task left."""
-    for node in _draining(draft, nodes):
+    for node in _draining_nodes(draft, nodes):
         if node.availability != objects.AVAILABILITY_DRAINING:
             continue
         tasks = []
@@ -79,7 +79,7 @@ def _stop_tied_task(
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Stops the tasks of isolated tenants that have held up a drain for too long, whether by a disruption budget or
     by a replacement that never becomes ready."""
-    for node in _draining(draft, nodes) if draft.strictness.isolated else ():
+    for node in _draining_nodes(draft, nodes) if draft.strictness.isolated else ():
         began = [
             cordon.since_unix_ms for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING
         ]
@@ -105,7 +105,7 @@ def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_
         stop_and_replace(draft, task, why, _inherits(task, node))
 
 
-def _draining(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
+def _draining_nodes(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
     return [nodes[node.meta.id] for node in draft.store.table(objects.Node).where(_drains)]
 
 

@@ -35,7 +35,9 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal assigns none.
     """
     of_cluster = {address.ip: address for address in draft.store.table(ClusterAddress) if address.ip}
-    wanted = {} if is_rehearsal(draft.store) else {**_wanted(draft), **{address: [] for address in of_cluster}}
+    wanted = (
+        {} if is_rehearsal(draft.store) else {**_requested_addresses(draft), **{address: [] for address in of_cluster}}
+    )
     held = {
         lease.meta.name.removeprefix(FLOATING_PREFIX): lease
         for lease in draft.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
@@ -52,11 +54,11 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         holder = nodes.get(lease.holder_id) if lease is not None else None
         if (own := of_cluster.get(address)) is not None:
             allowed = allowed_hosts(own)
-            in_site = _anywhere if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
+            in_site = _any_node if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
             able = _best_for_cluster(draft, allowed, in_site, holder)
         else:
             needed = [text for service in services for text in service.spec.constraints]
-            in_site = _site_of(address, holder, nodes, needed) if stretched else _anywhere
+            in_site = _site_of(address, holder, nodes, needed) if stretched else _any_node
             if holder is not None and _may_keep(draft, holder, routed, wanted[address]) and in_site(holder):
                 return
             able = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
@@ -77,7 +79,7 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         draft.isolate(owner_id, place, address)
 
 
-def _anywhere(_node: objects.Node) -> bool:
+def _any_node(_node: objects.Node) -> bool:
     return True
 
 
@@ -131,7 +133,7 @@ def _serves_api(node: objects.Node) -> bool:
     return node.voter and _fit(node, routed=False)
 
 
-def _wanted(draft: Draft) -> dict[str, list[str]]:
+def _requested_addresses(draft: Draft) -> dict[str, list[str]]:
     """Returns the ids of the services that request each address."""
     found: dict[str, list[str]] = {}
     for stored in draft.store.table(objects.Service).where(_asks):

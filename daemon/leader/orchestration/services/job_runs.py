@@ -14,7 +14,7 @@ KEEP_DEFAULT = 3  # runs that have ended
 LATE_MS_MAX = 60_000  # a scheduled time that is noticed later than this counts as missed
 
 
-def going(service: objects.Service) -> list[objects.JobRun]:
+def active_runs(service: objects.Service) -> list[objects.JobRun]:
     """Returns the runs that have not ended, oldest first."""
     return [run for run in service.runs if not run.finished_unix_ms]
 
@@ -57,7 +57,7 @@ def last_run_succeeded(service: objects.Service) -> bool:
     return bool(service.runs) and service.runs[-1].outcome == objects.JobRun.OUTCOME_SUCCEEDED
 
 
-def due(service: objects.Service) -> bool:
+def is_run_due(service: objects.Service) -> bool:
     """Returns whether an unscheduled job has no run of its current version yet."""
     return not service.skipped and not any(run.generation == service.generation for run in service.runs)
 
@@ -74,7 +74,7 @@ def has_timely_run(service: objects.Service, now_unix_ms: int) -> bool:
     """Returns whether a scheduled job has a run in progress that has not lasted beyond the next two starts."""
     if (cron := schedule_of(service)) is None:
         return False
-    following = filter(None, (cron.next_after(run.started_unix_ms) for run in going(service)))
+    following = filter(None, (cron.next_after(run.started_unix_ms) for run in active_runs(service)))
     return any(now_unix_ms < (cron.next_after(due_unix_ms) or due_unix_ms) for due_unix_ms in following)
 
 
@@ -95,7 +95,7 @@ def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = Fal
     schedule = service.spec.schedule
     if now_unix_ms - moment > LATE_MS_MAX and not schedule.run_missed:
         return
-    if schedule.overlap == objects.Schedule.OVERLAP_FORBID and going(service):
+    if schedule.overlap == objects.Schedule.OVERLAP_FORBID and active_runs(service):
         return
     begin_run(service, now_unix_ms, moment)
 

@@ -74,7 +74,7 @@ def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
         job_runs.begin_scheduled(service, draft.now_unix_ms, held)
         if service.next_run_unix_ms:
             draft.wake_at(service.next_run_unix_ms)
-    elif job_runs.due(service) and not earlier_migration(draft, service):
+    elif job_runs.is_run_due(service) and not earlier_migration(draft, service):
         job_runs.begin_run(service, draft.now_unix_ms)
     slots = partition_job(draft, service)
     planned = slots.others if slots is not None else None
@@ -86,7 +86,7 @@ def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
         stop_task(draft, task, "replaced by a newer version")
     latest = service.run_count
     several = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
-    for going in job_runs.going(service):
+    for going in job_runs.active_runs(service):
         run = Run(going, by_run.get(going.number, []), slots.clean if slots is not None else ())
         if going.number != latest and (not several or _is_superseded(draft, service, going)):
             _end(draft, run, objects.JobRun.OUTCOME_STOPPED, REPLACED)
@@ -248,7 +248,7 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
 def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
     """Stops the tasks of ended runs (the last run's ended ones stay wanted) and deletes history that is not kept."""
     kept = {run.number for run in service.runs}
-    going = {run.number for run in job_runs.going(service)}
+    going = {run.number for run in job_runs.active_runs(service)}
     counts: dict[tuple[int, int], int] = {}
     for task in sorted(draft.tasks_of(service.meta.id, slots), key=age_key, reverse=True):
         if task.run not in going and (alive(task) or task.run != service.run_count):
@@ -262,7 +262,7 @@ def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int]
 
 
 def _remove_when_over(draft: Draft, service: objects.Service) -> None:
-    if not service.spec.job.once or job_runs.going(service) or not service.runs:
+    if not service.spec.job.once or job_runs.active_runs(service) or not service.runs:
         return
     until = max(run.finished_unix_ms for run in service.runs) + ONCE_KEPT_MS
     if until <= draft.now_unix_ms:

@@ -34,14 +34,14 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     tasks = draft.tasks_of(service.meta.id)
     lowest = 0
     if is_ordered(service.spec):
-        lowest = max((task.slot for task in tasks if assigned(task) and not _over(draft, task)), default=0)
+        lowest = max((task.slot for task in tasks if assigned(task) and not _is_finished(draft, task)), default=0)
     has_turn = not waits_for_dependants(draft, service, lambda other, _: other.removing)
     for task in tasks:
         if draft.full:
             return
         if (has_turn and task.slot >= lowest) or not assigned(task):
             stop_task(draft, task, "its service is removed")
-        running = running or not _over(draft, task)
+        running = running or not _is_finished(draft, task)
     if running or not has_turn or not trash_with_service(draft, service):
         return
     for task in draft.tasks_of(service.meta.id):
@@ -91,7 +91,7 @@ def _remove_app(draft: Draft, app: objects.App, used: Callable[[], Collection[st
         return False  # an app that uses them keeps this one
     for network in draft.store.table(objects.Network).by("app", key):
         _remove_network(draft, network)
-    if any(_stays(draft, app, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
+    if any(_is_awaiting_removal(draft, app, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
         return False
     for release in draft.store.table(Release).by("app", key):
         draft.delete(release)
@@ -111,7 +111,7 @@ def _app_of_image(image: objects.Image) -> tuple[AppName, ...]:
     return ((image.meta.tenant, image.app),) if image.app else ()
 
 
-def _stays(draft: Draft, app: objects.App, volume: objects.Volume) -> bool:
+def _is_awaiting_removal(draft: Draft, app: objects.App, volume: objects.Volume) -> bool:
     """Returns whether the volume is still being removed (see `remove_volumes`), or will be when its preview expires."""
     expires = bool(app.lifetime_ms) and not in_trash(volume)
     return (volume.removing or expires) and draft.get(objects.Volume, volume.meta.id) is not None
@@ -149,7 +149,7 @@ def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
     has_services = stays = False
     for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", app))):
         has_services = True
-        for name in (name for spec in _versions(service) for name in _own(spec)):
+        for name in (name for spec in _versions(service) for name in _own_networks(spec)):
             unnamed.pop(name, None)
         if not unnamed:
             break
@@ -172,12 +172,12 @@ def _versions(service: objects.Service) -> list[objects.ServiceSpec]:
     return [service.spec, *(revision.spec for revision in service.revisions if rollout_unfinished(service))]
 
 
-def _own(spec: objects.ServiceSpec) -> list[str]:
+def _own_networks(spec: objects.ServiceSpec) -> list[str]:
     """Returns the service's networks that belong to its own app."""
     return [name for name in spec.networks if name not in spec.external_networks]
 
 
-def _over(draft: Draft, task: objects.Task) -> bool:
+def _is_finished(draft: Draft, task: objects.Task) -> bool:
     latest = draft.get(objects.Task, task.meta.id)
     if latest is None:
         return True
@@ -201,7 +201,7 @@ def remove_volumes(draft: Draft) -> None:
     removing = [volume for volume_id in marked if (volume := draft.get(objects.Volume, volume_id)) is not None]
     if not removing:
         return
-    used, external = _used(draft, {(volume.meta.tenant, volume.app) for volume in removing})
+    used, external = _used_volumes(draft, {(volume.meta.tenant, volume.app) for volume in removing})
     names = {_name(volume) for volume in removing}
 
     def remove(volume: objects.Volume) -> None:
@@ -228,7 +228,7 @@ def remove_volumes(draft: Draft) -> None:
         draft.isolate(volume.meta.id, remove, volume)
 
 
-def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
+def _used_volumes(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
     """Returns the names of the volumes that these apps' services and tasks use, and the ids of all used as external."""
     used: set[Name] = set()
     external: set[str] = set()

@@ -58,7 +58,7 @@ from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt, update_wait
 from daemon.state.companions import is_companion
-from daemon.state.constraint_violations import misfits
+from daemon.state.constraint_violations import reasons_to_move
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
@@ -188,7 +188,7 @@ def plan_service(
         rest.mark_dirty(changed_slots(draft, service.meta.id))
     slots = _observe(draft, service, planned, rest or SlotPartition())
     slots.held_back = held
-    slots.misfits = misfits(slots.tasks, nodes)
+    slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.rest.clean
     filled = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
@@ -214,7 +214,7 @@ def plan_service(
             if in_turn or draft.full:
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
-                if may_disrupt(draft, task, nodes) if _draining(task, nodes) else _may_remove(draft, service, task):
+                if may_disrupt(draft, task, nodes) if _is_draining(task, nodes) else _may_remove(draft, service, task):
                     stop_task(
                         draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
                     )
@@ -274,7 +274,7 @@ def _add_tasks(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task])
         if wanted(task):
             new.setdefault(task.slot, []).append(task)
             slots.has_older = slots.has_older or not slots.current(task)
-            if slots.current(task) and _failed(task) and not may_have_ended_with_owner(draft, task):
+            if slots.current(task) and _has_failed(task) and not may_have_ended_with_owner(draft, task):
                 slots.failed.append(task)
         elif assigned(task) and not ended(task):
             slots.stopping.add(task.slot)
@@ -376,7 +376,7 @@ def _finish_surge(
     if slots.before_switch and slots.current(newest):
         return [*older, newest]
     if settled(newest, draft.now_unix_ms):
-        stay = _kept(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
+        stay = _kept_tasks(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
         for task in older:
             if task not in stay:
                 stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
@@ -409,7 +409,7 @@ def _finish_surge(
     return [*stay, newest]
 
 
-def _kept(
+def _kept_tasks(
     draft: Draft, slots: Slots, older: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
     """Returns the old tasks that stay for a while after a blue/green switch."""
@@ -418,7 +418,7 @@ def _kept(
         return []
     draft.wake_at(until)
     split = slots.service.traffic.generation
-    return [task for task in older if task.generation < split and serving(task) and not _draining(task, nodes)]
+    return [task for task in older if task.generation < split and serving(task) and not _is_draining(task, nodes)]
 
 
 def _template_task(draft: Draft, slots: Slots, slot: int) -> objects.Task | None:
@@ -647,7 +647,7 @@ def _waits_for_image(draft: Draft, slots: Slots, old: objects.Task) -> bool:
 
 def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     """Returns whether the new task waits for a host-mode port that stopping the old task would free."""
-    if not hindered_by(newest, PORT_TAKEN) or _draining(old, nodes):
+    if not hindered_by(newest, PORT_TAKEN) or _is_draining(old, nodes):
         return False
     return any(clash(port, other) for port in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
 
@@ -670,7 +670,7 @@ def _must_start_first(slots: Slots) -> bool:
 def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     """Returns whether the new task waits for devices that stopping the old task would free."""
     node = nodes.get(old.node_id)
-    if not old.devices or node is None or not hindered_by(newest, DEVICES_HELD) or _draining(old, nodes):
+    if not old.devices or node is None or not hindered_by(newest, DEVICES_HELD) or _is_draining(old, nodes):
         return False
     others = (task for task in draft.store.table(objects.Task).by("node", old.node_id) if task.meta.id != old.meta.id)
     return has_devices(node, others, spec_of(newest).resources.devices)
@@ -679,21 +679,21 @@ def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes:
 def _why_replaced(slots: Slots, task: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     if task.generation != newest.generation:
         return "replaced by a newer version"
-    if _draining(task, nodes):
+    if _is_draining(task, nodes):
         return f"drain of {nodes[task.node_id].meta.name}"
     return newest.move.why or slots.misfits.get(task.meta.id) or "replaced"
 
 
 def _leaves(slots: Slots, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    return task.meta.id in slots.misfits or _draining(task, nodes)
+    return task.meta.id in slots.misfits or _is_draining(task, nodes)
 
 
-def _draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+def _is_draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     node = nodes.get(task.node_id)
     return node is not None and node.availability == objects.AVAILABILITY_DRAINING
 
 
-def _failed(task: objects.Task) -> bool:
+def _has_failed(task: objects.Task) -> bool:
     """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
     if ended(task):
         return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)

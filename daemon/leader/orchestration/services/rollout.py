@@ -237,12 +237,12 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
     if counts.outdated:
         if not _next_step(draft, service, counts):
             return False
-        if counts.fresh and not _after(draft, service, limits.config.delay_ms):
+        if counts.fresh and not _has_waited(draft, service, limits.config.delay_ms):
             return False
         draft.edit(service).rollout.settled_unix_ms = 0  # at least one is begun now
         return True
-    if not counts.replacing and _after(draft, service, limits.config.monitor_ms):
-        _done(draft, service)
+    if not counts.replacing and _has_waited(draft, service, limits.config.monitor_ms):
+        _finish_rollout(draft, service)
     return False
 
 
@@ -269,7 +269,7 @@ def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) 
                     f"`fairway service promote {name}` continues, `fairway service abort {name}` goes back"
                 )
             return False
-        if not _after(draft, service, step.wait_ms):
+        if not _has_waited(draft, service, step.wait_ms):
             return False
         if service.spec.rollout.HasField("check") and rollout.check_state != objects.CHECK_STATE_GOOD:
             return False  # until the new tasks pass the metric check; see canary.py
@@ -281,7 +281,7 @@ def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) 
     return True
 
 
-def _after(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
+def _has_waited(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
     due_unix_ms = service.rollout.settled_unix_ms + wait_ms
     if draft.now_unix_ms < due_unix_ms:
         draft.wake_at(due_unix_ms)
@@ -289,7 +289,7 @@ def _after(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
     return True
 
 
-def _done(draft: Draft, service: objects.Service) -> None:
+def _finish_rollout(draft: Draft, service: objects.Service) -> None:
     rollout = draft.edit(service).rollout
     rollout.state = Rollout.STATE_DONE
     rollout.ended_unix_ms = draft.now_unix_ms

@@ -47,7 +47,7 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 
     def remove(identifier: str) -> None:
         file = store.get(objects.TaskFile, identifier)
-        if file is None or file.in_trash or not ((file.app and not file.outlives_app) or _replaced(store, file)):
+        if file is None or file.in_trash or not ((file.app and not file.outlives_app) or _is_superseded(store, file)):
             return
         if file.generated and _supersedes(store, file):
             return  # the next deploy takes it
@@ -92,7 +92,7 @@ def files_of_release(release: Release) -> set[str]:
 
 def _may_have_moved(store: Store, file: objects.TaskFile) -> bool:
     """Returns whether a generated secret may unlock data that were copied from the default tenant into another."""
-    if not file.generated or file.meta.tenant != DEFAULT_TENANT or _replaced(store, file):
+    if not file.generated or file.meta.tenant != DEFAULT_TENANT or _is_superseded(store, file):
         return False
     others = (tenant.meta.name for tenant in store.table(objects.Tenant) if tenant.isolated)
     return any(store.table(objects.Volume).ids_by("app", (tenant, file.app)) for tenant in others)
@@ -100,7 +100,7 @@ def _may_have_moved(store: Store, file: objects.TaskFile) -> bool:
 
 def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
     """Returns whether the file is a generated secret that a database in one of its app's volumes may still ask for."""
-    if not file.generated or _replaced(draft.store, file):
+    if not file.generated or _is_superseded(draft.store, file):
         return False
     volumes = draft.store.table(objects.Volume).ids_by("app", (file.meta.tenant, file.app))
     latest = filter(None, (draft.get(objects.Volume, volume_id) for volume_id in volumes))
@@ -121,7 +121,7 @@ def _supersedes(store: Store, file: objects.TaskFile) -> bool:
     return len(versions) > 1 and versions[-1].version == file.version
 
 
-def _replaced(store: Store, file: objects.TaskFile) -> bool:
+def _is_superseded(store: Store, file: objects.TaskFile) -> bool:
     newest = newest_of(store, file.meta.tenant, file.kind, file.meta.name)
     return newest is not None and newest.version > file.version
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from daemon.leader.orchestration.services.job_runs import due, going
+from daemon.leader.orchestration.services.job_runs import active_runs, is_run_due
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
-from daemon.state.constraint_violations import misplaced
+from daemon.state.constraint_violations import misplaced_tasks
 from daemon.state.draft import Draft
 from daemon.state.migrations import is_cancelled
 from daemon.state.services import is_job, is_ordered
@@ -60,12 +60,12 @@ def pending_work_of(
     if (service.stopped or is_cancelled(service)) and not service.removing:
         is_over = all(ended(task) and not task.HasField("absence") for task in draft.tasks_of(service_id))
         return PendingWork(frozenset() if is_over else None, wake_at_unix_ms)
-    waits_to_run = is_job(service.spec) and not service.spec.HasField("schedule") and due(service)
-    if _is_busy(service) or going(service) or waits_to_run:
+    waits_to_run = is_job(service.spec) and not service.spec.HasField("schedule") and is_run_due(service)
+    if _is_busy(service) or active_runs(service) or waits_to_run:
         return PendingWork(None, wake_at_unix_ms)
     tasks = draft.tasks_of(service_id, slots)
     job = is_job(service.spec)
-    dependent = {task.slot for task, _ in misplaced(tasks, nodes)}
+    dependent = {task.slot for task, _ in misplaced_tasks(tasks, nodes)}
     self_contained: set[int] = set()
     taken: set[int] = set()
     for task in tasks:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from daemon.leader.orchestration.services.job_runs import end_run, going
+from daemon.leader.orchestration.services.job_runs import active_runs, end_run
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.draft import Draft
 from daemon.state.services import is_job, is_ordered, is_scaled_to_zero
@@ -37,8 +37,8 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
                 _stop(draft, task)
         elif not assigned(task) or (not waits and task.slot >= lowest):
             _stop(draft, task)
-    if service.spec.HasField("schedule") and going(service):
-        for run in going(draft.edit(service)):
+    if service.spec.HasField("schedule") and active_runs(service):
+        for run in active_runs(draft.edit(service)):
             end_run(run, JobRun.OUTCOME_STOPPED, SERVICE_STOPPED, draft.now_unix_ms)
             run.by_service_stop = True
 
@@ -54,7 +54,7 @@ def finish_start(draft: Draft, service: Service) -> Service:
     if not service.stopped_generation:
         return service
     tasks = draft.tasks_of(service.meta.id)
-    is_idle = is_scaled_to_zero(service) or (is_job(service.spec) and not going(service))
+    is_idle = is_scaled_to_zero(service) or (is_job(service.spec) and not active_runs(service))
     has_run = any(wanted(task) and task.status.started_unix_ms for task in tasks)
     is_stopping = not all(wanted(task) or ended(task) for task in tasks)
     if (is_idle or has_run) and not is_stopping and not restores_older_tasks(service, tasks):

@@ -29,7 +29,7 @@ from daemon.node.host.conditions import (
     SECURITY_UPDATES,
 )
 from daemon.node.host.disk_space import CONDITION as DISK_USE
-from daemon.state.constraint_violations import misplaced
+from daemon.state.constraint_violations import misplaced_tasks
 from daemon.state.redundancy import add_voter_advice, missing_voter_advice
 from daemon.state.tasks import alive, kept
 from daemon.state.tenants import advice_on, name_in_cluster
@@ -130,7 +130,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_versions(facts, names),
         *_clocks(facts, names),
         *fault_findings(facts.faults),
-        *_misplaced(facts),
+        *_misplaced_findings(facts),
         *_encryption(facts),
         *webhook_findings(facts.webhooks, facts.rehearsal),
         *certificate_findings(facts.certificates, facts.now_unix_ms),
@@ -340,11 +340,11 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
         yield (finding)
 
 
-def _misplaced(facts: ClusterFacts) -> list[Finding]:
+def _misplaced_findings(facts: ClusterFacts) -> list[Finding]:
     """Returns warnings for tasks that are no longer allowed on their host and cannot move."""
     nodes = {node.meta.id: node for node in facts.nodes}
     services: dict[tuple[str, str, str], list[objects.Task]] = {}
-    for task, why in misplaced(facts.tasks, nodes):
+    for task, why in misplaced_tasks(facts.tasks, nodes):
         services.setdefault((task.meta.tenant, f"{task.app}/{task.service}", why), []).append(task)
     return [
         warning(

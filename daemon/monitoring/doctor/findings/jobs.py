@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from daemon.leader.orchestration.services.job_runs import going, schedule_of
+from daemon.leader.orchestration.services.job_runs import active_runs, schedule_of
 from daemon.state.tasks import alive, assigned
 from proto import objects_pb2 as objects
 from spec.formatting import utc_text
@@ -17,7 +17,7 @@ SLOWER_FACTOR_MAX = 2  # than its longest run that succeeded
 
 def why_overdue(service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> str:
     """Returns why the job is overdue, or "" if it is not."""
-    for run in going(service):
+    for run in active_runs(service):
         if why := _cannot_start(service, run, tasks, now_unix_ms) or _hangs(service, run, now_unix_ms):
             return why
     if not service.spec.HasField("schedule"):

@@ -74,7 +74,7 @@ class ServiceHealth:
     def _crashes_within(self, age_ms: int) -> list[objects.Task]:
         """Returns crashed tasks, oldest first, except those of replaced versions or removed slots."""
         kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
-        recent = (task for task in self.tasks if _crashed(task) and self.now_unix_ms < _end_unix_ms(task) + age_ms)
+        recent = (task for task in self.tasks if _has_crashed(task) and self.now_unix_ms < _end_unix_ms(task) + age_ms)
         return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
 
     def shortfall(self) -> ServiceProblem | None:
@@ -247,7 +247,7 @@ class ServiceHealth:
         return self._trouble(
             f"its new version was rolled back to revision {rollout.back_to}: {rollout.message}",
             "see `fairway logs {name}`, and deploy a corrected version",
-            max(filter(_crashed, left), key=age_key, default=None),
+            max(filter(_has_crashed, left), key=age_key, default=None),
             rollout.started_unix_ms,
         )
 
@@ -298,7 +298,7 @@ def start_period_ms(spec: objects.ServiceSpec) -> int:
     return spec.container.healthcheck.start_period_ms
 
 
-def _crashed(task: objects.Task) -> bool:
+def _has_crashed(task: objects.Task) -> bool:
     """Returns whether the task ended badly by itself. A worker that exits with 0 after some work has not crashed."""
     status = task.status
     if not ended(task) or status.state == objects.TASK_STATE_LOST or task.interrupted:

@@ -128,7 +128,7 @@ def find_target(store: Store, text: str, source: Source, port: int, protocol: st
     return Target(NAME, text, name=text, port=port, protocol=protocol, similar=tuple(dict.fromkeys(similar)))
 
 
-def resolved(store: Store, source: Source, target: Target, addresses: Sequence[str]) -> Target:
+def with_resolved_addresses(store: Store, source: Source, target: Target, addresses: Sequence[str]) -> Target:
     """Completes a target known only by name with the addresses that a name server returned."""
     if not addresses:
         return target

@@ -32,7 +32,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
     if target.kind == OUTSIDE:
         by_networks = to_outside(source.task, networks)
     elif target.networks:
-        by_networks = between(source.task, target.networks, target.label, networks)
+        by_networks = network_verdict(source.task, target.networks, target.label, networks)
     else:
         return Verdict(True, "hosts answer their tasks")
     if source.task is None or not target.port:  # without a port, the rule that applies is unknown
@@ -68,7 +68,7 @@ def _party(store: Store, target: Target) -> Party:
     return party_of_service(store, target.service) if target.service is not None else party_of(store, target.label)
 
 
-def between(
+def network_verdict(
     source: objects.Task | None, target_networks: Collection[str], target: str, networks: Mapping[str, objects.Network]
 ) -> Verdict:
     """Decides by networks alone whether a task (None for a host) reaches the ids in `target_networks`."""
@@ -76,7 +76,7 @@ def between(
         return Verdict(True, "hosts reach every task")
     common = sorted(set(source.networks) & set(target_networks))
     if common:
-        return Verdict(True, f"both are in network {_named(common[0], networks)}")
+        return Verdict(True, f"both are in network {_network_name(common[0], networks)}")
     own = _list(source.networks, networks)
     other = _list(target_networks, networks)
     return Verdict(
@@ -107,11 +107,11 @@ def _same_app(source: objects.Task, target: Collection[str], networks: Mapping[s
     return any(networks[network_id].app == source.app for network_id in target if network_id in networks)
 
 
-def _named(network_id: str, networks: Mapping[str, objects.Network]) -> str:
+def _network_name(network_id: str, networks: Mapping[str, objects.Network]) -> str:
     network = networks.get(network_id)
     return f"{network.app}/{network.meta.name}" if network is not None else network_id
 
 
 def _list(ids: Collection[str], networks: Mapping[str, objects.Network]) -> str:
-    names = sorted(_named(network_id, networks) for network_id in ids)
+    names = sorted(_network_name(network_id, networks) for network_id in ids)
     return "no network" if not names else f"network{'s' if len(names) > 1 else ''} {', '.join(names)}"

@@ -50,7 +50,7 @@ def egress(walk: HopRecorder, where: str, target: Target, here: PathObservation)
                 "route", where, f"{found.address} would go by the overlay", "its address overlaps the cluster's pools"
             )
         else:
-            walk.ok("route", where, f"{found.address} goes by {found.device}{_via(found.gateway)}")
+            walk.ok("route", where, f"{found.address} goes by {found.device}{_format_gateway(found.gateway)}")
 
 
 def route(
@@ -79,7 +79,7 @@ def route(
     else:
         wanted = here.tunnel.device
         right = not found.error and (found.device, found.gateway) == (wanted, gateway)
-    goes = found.error or f"it goes by {found.device}{_via(found.gateway)}"
+    goes = found.error or f"it goes by {found.device}{_format_gateway(found.gateway)}"
     if right:
         walk.ok("route", where, f"{address} ({task.meta.name}): {goes}")
         return
@@ -240,7 +240,8 @@ def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, ba
         walk.fail(
             "peer",
             where,
-            f"the way back to {strays[0].address} goes by {strays[0].device}{_via(strays[0].gateway)}, not the overlay",
+            f"the way back to {strays[0].address} goes by "
+            f"{strays[0].device}{_format_gateway(strays[0].gateway)}, not the overlay",
             f"look for a route or rule of another program: `ip rule`, `ip route get {strays[0].address}`",
         )
     else:
@@ -252,5 +253,5 @@ def _peer_of(seen: PathObservation, node_id: str) -> PeerObservation | None:
     return next((peer for peer in seen.peers if peer.node_id == node_id), None)
 
 
-def _via(gateway: str) -> str:
+def _format_gateway(gateway: str) -> str:
     return f" via {gateway}" if gateway else ""

@@ -113,7 +113,7 @@ def _to_host(evidence: Evidence, walk: HopRecorder, here: PathObservation) -> No
             f"the host is down: {node.state_message or 'not heard of'}",
             "look at its power, its network and `systemctl status fairwayd`",
         )
-    _between(evidence, walk, node, here, there)
+    _trace_overlay(evidence, walk, node, here, there)
     path.peer(walk, node, there, evidence.source.node)
 
 
@@ -128,7 +128,7 @@ def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task:
     local = node.meta.id == source.node.meta.id
     path.route(walk, name, evidence.target, source, node, task, here, there)
     if not local:
-        _between(evidence, walk, node, here, there)
+        _trace_overlay(evidence, walk, node, here, there)
     if isinstance(there, str):
         walk.fail(
             "peer", node.meta.name, f"the host {there}", "look at `fairway doctor`; its tasks may go on all the same"
@@ -140,7 +140,7 @@ def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task:
     hops.process(walk, node.meta.name, evidence.target, task, there)
 
 
-def _between(
+def _trace_overlay(
     evidence: Evidence, walk: HopRecorder, node: objects.Node, here: PathObservation, there: PathObservation | str
 ) -> None:
     own = evidence.source.node

@@ -7,7 +7,7 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.monitoring.doctor.agent import DoctorAgent
-from daemon.monitoring.doctor.cluster_check import why
+from daemon.monitoring.doctor.cluster_check import describe_no_answer
 from daemon.monitoring.doctor.trace import isolation
 from daemon.monitoring.doctor.trace.ends import (
     HOST,
@@ -18,7 +18,7 @@ from daemon.monitoring.doctor.trace.ends import (
     Target,
     find_source,
     find_target,
-    resolved,
+    with_resolved_addresses,
 )
 from daemon.monitoring.doctor.trace.limits import check_source, checked_target, without_details
 from daemon.monitoring.doctor.trace.plan import Evidence, trace
@@ -63,7 +63,7 @@ class PathTracer:
             here = await self._observe(source.node, self._source_request(source, target))
             if not isinstance(here, str):
                 target = checked_target(
-                    store, source, resolved(store, source, target, here.name.addresses), self._sees_hosts
+                    store, source, with_resolved_addresses(store, source, target, here.name.addresses), self._sees_hosts
                 )
         policy = isolation.decide(store, source, target)
         there: dict[str, doctor.PathObservation | str] = {}
@@ -153,7 +153,7 @@ class PathTracer:
         try:
             return await call(stub.ObservePath(question, timeout=OBSERVE_S_MAX))  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
-            return why(node, error)
+            return describe_no_answer(node, error)
 
 
 def _tunnel_ports(cluster: objects.Cluster) -> str:

@@ -59,12 +59,12 @@ def clean_up(provider: Provider, name: str, value: str, primary: Server | None) 
 def _texts_at(servers: Sequence[Server], name: str) -> list[str] | None:
     """Returns None if none of a name server's addresses answers."""
     for server in servers:
-        if (answer := _ask(server, name, "TXT")) is not None:
+        if (answer := _query(server, name, "TXT")) is not None:
             return [record.to_text().strip('"') for record in _records(answer, name, "TXT")]
     return None
 
 
-def _ask(server: Server, name: str, kind: str) -> dns.message.Message | None:
+def _query(server: Server, name: str, kind: str) -> dns.message.Message | None:
     with contextlib.suppress(dns.exception.DNSException, OSError, EOFError):
         query = dns.message.make_query(name, kind)
         answer, _ = dns.query.udp_with_fallback(query, server[0], QUERY_S_MAX, server[1])
@@ -114,5 +114,5 @@ class _Lookup:
         }
 
     def _find(self, name: str, kind: str) -> list[str]:
-        answer = next((found for server in self._servers if (found := _ask(server, name, kind)) is not None), None)
+        answer = next((found for server in self._servers if (found := _query(server, name, kind)) is not None), None)
         return [record.to_text().removesuffix(".") for record in _records(answer, name, kind)]

@@ -108,7 +108,7 @@ def order(
     kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
     key = private_key_pem(new_private_key())
     account = josepy.JWKEC(key=load_private_key(account_key))
-    with _connected(issuer, account) as (server, network), contextlib.ExitStack() as records:
+    with _connect(issuer, account) as (server, network), contextlib.ExitStack() as records:
         _sign_in(server, network, issuer, eab_key)
         if replaces_pem and hasattr(server.directory, "renewalInfo"):
             network.replaces = _certificate_id(replaces_pem)
@@ -118,7 +118,7 @@ def order(
             for authorization in placed.authorizations
             if authorization.body.status != messages.STATUS_VALID
         ):
-            challenge = _offered(pending, CHALLENGES.format_value(kind))
+            challenge = _find_challenge(pending, CHALLENGES.format_value(kind))
             proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
             if kind == CHALLENGE_KIND_DNS:
                 records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, proof))
@@ -132,7 +132,7 @@ def order(
 
 def renewal_info(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
     """Returns when to renew (None if the server does not say) and when to ask again, in Unix ms. Raises Refused."""
-    with _connected(issuer, None) as (server, _):
+    with _connect(issuer, None) as (server, _):
         renew, again = server.renewal_time(chain_pem.encode())
     return int(renew.timestamp() * 1000) if renew is not None else None, int(again.timestamp() * 1000)
 
@@ -142,7 +142,7 @@ def _deadline() -> datetime.datetime:
     return datetime.datetime.now() + datetime.timedelta(seconds=STEP_S_MAX)  # noqa: TID251
 
 
-def _offered(authorization: Any, word: str) -> Any:
+def _find_challenge(authorization: Any, word: str) -> Any:
     for challenge in authorization.challenges:
         if challenge.chall.to_partial_json()["type"] == word:
             return challenge
@@ -208,7 +208,7 @@ def _unix_s(http_date: str) -> int | None:
 
 
 @contextlib.contextmanager
-def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[client.ClientV2, _Network]]:
+def _connect(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[client.ClientV2, _Network]]:
     with tempfile.NamedTemporaryFile("w") as authority:
         authority.write(issuer.ca_pem)
         authority.flush()

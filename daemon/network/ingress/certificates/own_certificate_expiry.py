@@ -23,7 +23,9 @@ def file_ids(tls: RouteTls) -> list[str]:
     return [file.file_id for file in (tls.certificate, tls.key) if file.name]
 
 
-def described(tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_unix_ms: int) -> OwnCertificate:
+def inspect_certificate(
+    tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_unix_ms: int
+) -> OwnCertificate:
     """Returns a certificate's dates (none if unreadable) and problem. Reuses those of `known` for the same files."""
     own = OwnCertificate(secret=tls.certificate.name, file_ids=file_ids(tls))
     if known.file_ids == own.file_ids and known.not_after_unix_ms:
@@ -49,7 +51,7 @@ def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: Con
     """Returns warnings for a deploy or new secret version whose files have passed `check_contents`. Raises Refused."""
     found = []
     for tls in {tuple(file_ids(route_tls)): route_tls for route_tls in used}.values():
-        own = described(tls, OwnCertificate(), content_of, now_unix_ms)
+        own = inspect_certificate(tls, OwnCertificate(), content_of, now_unix_ms)
         if not own.not_after_unix_ms:
             continue
         if not is_in_order(*(content_of(file_id) or b"" for file_id in own.file_ids)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cryptography import x509
 
-from daemon.network.ingress.certificates.own_certificate_expiry import ContentOf, described
+from daemon.network.ingress.certificates.own_certificate_expiry import ContentOf, inspect_certificate
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import validity_unix_ms
 from daemon.state.draft import Draft
@@ -63,7 +63,7 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
         (tls, tenant), before = wanted.get(host) or (RouteTls(), ""), known.get(host)
         own = OwnCertificate()
         if tls.certificate.name:
-            own = described(tls, before.own if before is not None else own, content_of, draft.now_unix_ms)
+            own = inspect_certificate(tls, before.own if before is not None else own, content_of, draft.now_unix_ms)
         if before is None:
             draft.create(Certificate(meta=meta(host, tenant), issuer=tls.issuer, own=own if own.secret else None))
         elif host not in wanted and not _is_worth_keeping(before, draft.now_unix_ms):

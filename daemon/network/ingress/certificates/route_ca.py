@@ -40,15 +40,15 @@ def open_route_ca(store: Store, identity: Identity, host: str) -> CertificateAut
 
 def describe(store: Store) -> RouteCaReply:
     stored = route_authority(store)
-    current = _described(stored.certificate_pem or cluster_of(store).ca_certificate_pem.decode(), stored.domains)
+    current = _to_route_ca(stored.certificate_pem or cluster_of(store).ca_certificate_pem.decode(), stored.domains)
     current.is_cluster_ca = not stored.certificate_pem
-    prepared = _described(stored.next_certificate_pem, stored.next_domains) if stored.next_certificate_pem else None
+    prepared = _to_route_ca(stored.next_certificate_pem, stored.next_domains) if stored.next_certificate_pem else None
     return RouteCaReply(current=current, next=prepared)
 
 
 def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], str]) -> RouteAuthority:
     """Creates the route CA of a new cluster."""
-    authority = _opened(RouteAuthority(), identity, new_id)
+    authority = _decrypt_keys(RouteAuthority(), identity, new_id)
     _prepare(authority, (), now_unix_ms)
     _switch(authority)
     seal_fields(identity, authority)
@@ -57,13 +57,13 @@ def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], st
 
 def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaRequest) -> None:
     """Prepares, finishes or cancels a rotation of the route CA. Raises Refused."""
-    authority = _opened(route_authority(draft.store), identity, draft.new_id)
+    authority = _decrypt_keys(route_authority(draft.store), identity, draft.new_id)
     if request.step == request.STEP_PREPARE:
         if authority.next_certificate_pem:
             raise Refused(
                 "a new CA is prepared already; switch to it with --finish, or drop it with --cancel", Kind.CONFLICT
             )
-        domains = _parsed(request.domains or (() if request.any_domain else authority.domains))
+        domains = _parse_domains(request.domains or (() if request.any_domain else authority.domains))
         _check_domains(draft.store, domains)
         _prepare(authority, domains, draft.now_unix_ms)
     elif request.step not in (request.STEP_FINISH, request.STEP_CANCEL):
@@ -82,7 +82,7 @@ def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaReques
 def replace_route_ca(draft: Draft, identity: Identity, *, stolen: bool = True) -> None:
     """Replaces the route CA when the cluster's CA is rotated. With `stolen`, neither the current nor the prepared
     key is used again. Otherwise it is replaced only if routes still depend on the cluster's CA."""
-    authority = _opened(route_authority(draft.store), identity, draft.new_id)
+    authority = _decrypt_keys(route_authority(draft.store), identity, draft.new_id)
     if authority.certificate_pem and not stolen:
         return
     if stolen or not authority.next_certificate_pem:
@@ -93,7 +93,7 @@ def replace_route_ca(draft: Draft, identity: Identity, *, stolen: bool = True) -
     draft.update(authority)
 
 
-def _parsed(domains: Sequence[str]) -> list[str]:
+def _parse_domains(domains: Sequence[str]) -> list[str]:
     if len(domains) > DOMAINS_MAX:
         raise Refused(f"the CA can be limited to at most {DOMAINS_MAX} domains")
     try:
@@ -109,7 +109,7 @@ def _check_domains(store: Store, domains: Sequence[str]) -> None:
         raise Refused(f"routes use `tls: cluster` outside these domains: {named}", Kind.CONFLICT)
 
 
-def _opened(stored: RouteAuthority, identity: Identity, new_id: Callable[[], str]) -> RouteAuthority:
+def _decrypt_keys(stored: RouteAuthority, identity: Identity, new_id: Callable[[], str]) -> RouteAuthority:
     """Returns a copy with its keys decrypted."""
     if not stored.meta.id:
         return RouteAuthority(meta=objects.Meta(id=new_id(), name="routes", format=1))
@@ -143,6 +143,6 @@ def _drop_next(authority: RouteAuthority) -> None:
     del authority.next_domains[:]
 
 
-def _described(pem: str, domains: Sequence[str]) -> RouteCa:
+def _to_route_ca(pem: str, domains: Sequence[str]) -> RouteCa:
     expires_unix_ms = validity_unix_ms(load_certificate(pem.encode()))[1]
     return RouteCa(certificate_pem=pem, domains=domains, expires_unix_ms=expires_unix_ms)

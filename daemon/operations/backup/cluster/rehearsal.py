@@ -56,8 +56,8 @@ def _set_rehearsal(draft: Draft, rehearsal: bool) -> None:
 def _stop_runs(draft: Draft) -> None:
     """Stops the scheduled and `fairway run` jobs that were in progress, since the original cluster finishes them."""
     for service in draft.store.table(objects.Service):
-        if job_runs.going(service) and (service.spec.HasField("schedule") or service.spec.job.once):
-            for run in job_runs.going(draft.edit(service)):
+        if job_runs.active_runs(service) and (service.spec.HasField("schedule") or service.spec.job.once):
+            for run in job_runs.active_runs(draft.edit(service)):
                 job_runs.end_run(run, objects.JobRun.OUTCOME_STOPPED, HELD_BACK, draft.now_unix_ms)
 
 

@@ -78,7 +78,7 @@ class Restored:
         new_admins.remember(self.identity, name, key, self.now_unix_ms)
 
 
-def restored(
+def prepare_restore(
     config: Config,
     file: BinaryIO,
     request: control.RestoreRequest,

@@ -84,18 +84,18 @@ class ScheduledBackups:
         if not is_real(self._member.store):  # the folder may be the original's
             return RETRY_S if is_rehearsal(self._member.store) else 1.0
         name = self._identity.membership.cluster_name
-        listed = await trio.to_thread.run_sync(self._listed)
+        listed = await trio.to_thread.run_sync(self._list_backups)
         step = plan_schedule(listed, name, self._now_unix_ms(), self._config.every_ms, self._config.keep)
         if step.due:
             await self._write(name)
-            listed = await trio.to_thread.run_sync(self._listed)
+            listed = await trio.to_thread.run_sync(self._list_backups)
             step = plan_schedule(listed, name, self._now_unix_ms(), self._config.every_ms, self._config.keep)
         for old in step.remove:
             (self._folder / old).unlink(missing_ok=True)
             logger.info("removed the old backup %s", old)
         return max(step.wait_ms / 1000, 1.0)
 
-    def _listed(self) -> list[str]:
+    def _list_backups(self) -> list[str]:
         durable.make_folder(self._folder, 0o700)
         names = [path.name for path in self._folder.iterdir() if path.is_file()]
         cluster_name = self._identity.membership.cluster_name

@@ -35,7 +35,7 @@ def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, eve
 
     A clock that went back does not stop backups: those from the future are neither counted nor removed.
     """
-    backups = _counted(names, cluster_name, now_unix_ms, every_ms)
+    backups = _past_backups(names, cluster_name, now_unix_ms, every_ms)
     remove = tuple(name for _, name in backups[: max(len(backups) - keep, 0)])
     if not backups:
         return Step(True, 0, remove)
@@ -45,10 +45,10 @@ def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, eve
 
 def newest_unix_ms(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> int:
     """Returns the time of the newest backup that the schedule counts, or 0 if there is none."""
-    return max((unix_ms for unix_ms, _ in _counted(names, cluster_name, now_unix_ms, every_ms)), default=0)
+    return max((unix_ms for unix_ms, _ in _past_backups(names, cluster_name, now_unix_ms, every_ms)), default=0)
 
 
-def _counted(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> list[tuple[int, str]]:
+def _past_backups(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> list[tuple[int, str]]:
     """Returns the time and name of each backup of this cluster that is not from the future, oldest first."""
     backups = sorted((unix_ms, name) for name in names if (unix_ms := _made_unix_ms(name, cluster_name)) is not None)
     return [entry for entry in backups if entry[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]

@@ -21,7 +21,7 @@ from daemon.operations.backup.data import drills, tenant_limits, verification_pl
 from daemon.operations.backup.data import plan as runs_plan
 from daemon.operations.backup.data.comparison import TargetComparison
 from daemon.operations.backup.data.jobs import ended_staged_task, job_of, labels_of, plan_progress
-from daemon.operations.backup.data.plan import find_subject, plan_end, running
+from daemon.operations.backup.data.plan import find_subject, plan_end, running_subjects
 from daemon.operations.backup.data.retries import CANCELLED, result_of, retry_while_locked
 from daemon.operations.backup.data.room_plan import plan_growth
 from daemon.operations.backup.data.stored_state import StateWriter
@@ -57,7 +57,9 @@ class BackupController:
         self._state = state
         self._wake = Signal()
         self._progress: dict[str, BackupProgress] = {}  # by the id of each run that is followed
-        self._locks = TargetLocks(lambda: [status_of(subject).run for subject in running(voter.store)], self._wake.set)
+        self._locks = TargetLocks(
+            lambda: [status_of(subject).run for subject in running_subjects(voter.store)], self._wake.set
+        )
         self.target_maintenance = TargetMaintenance(voter, open_repository, self._locks, self._commit)
         self._comparison = TargetComparison(voter, open_repository, self._commit)
         self._boundary = RoundFaultBoundary("backup schedules")
@@ -95,7 +97,7 @@ class BackupController:
             while True:
                 look = self._wake.next
                 self.target_maintenance.start_due(nursery)
-                for subject in running(self._voter.store):
+                for subject in running_subjects(self._voter.store):
                     if (run_id := status_of(subject).run.id) not in self._progress:
                         self._progress[run_id] = BackupProgress(phase="starting")
                         nursery.start_soon(self._follow, subject.meta.id, run_id)

@@ -65,7 +65,7 @@ class Hooks:
         async def finish() -> None:
             """Runs `after`, even if the run is cancelled. If the daemon stops first, the next one runs it."""
             try:
-                if hooks.HasField("after") and (problem := await self._after(task_id, hooks.after)):
+                if hooks.HasField("after") and (problem := await self._run_after_hook(task_id, hooks.after)):
                     problems.append(problem)
             finally:
                 self._busy.pop(task_id).set()
@@ -84,7 +84,7 @@ class Hooks:
             with trio.CancelScope(shield=True):
                 await done.wait()
 
-    async def _after(self, task_id: str, hook: Hook) -> str:
+    async def _run_after_hook(self, task_id: str, hook: Hook) -> str:
         problem = ""
         try:
             await self._run_with_timeout(AFTER_S_MAX, "after", task_id, hook)
@@ -99,7 +99,7 @@ class Hooks:
         for path in sorted(self._folder.glob("*")):
             while not settled():  # noqa: ASYNC110 only after an interrupted backup
                 await trio.sleep(POLL_INTERVAL_S)
-            if problem := await self._after(path.name, Hook.FromString(path.read_bytes())):
+            if problem := await self._run_after_hook(path.name, Hook.FromString(path.read_bytes())):
                 logger.warning("task %s, after an interrupted backup: %s", path.name, problem)
 
     async def _run_with_timeout(

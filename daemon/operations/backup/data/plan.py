@@ -60,7 +60,7 @@ def is_running(subject: Subject) -> bool:
     return status_of(subject).HasField("run")
 
 
-def running(store: Store) -> list[Subject]:
+def running_subjects(store: Store) -> list[Subject]:
     return [*store.table(Volume).where(is_running), *store.table(BackupTarget).where(is_running)]
 
 
@@ -98,7 +98,7 @@ def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False)
 def plan_schedules(draft: Draft) -> None:
     """Starts the backups that are due. One backup makes up for any number of missed times."""
     store = draft.store
-    runs = Counter(map(_share_of, running(store)))
+    runs = Counter(map(_share_of, running_subjects(store)))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
     for subject in sorted(subjects, key=lambda subject: status_of(subject).due_unix_ms):
         if draft.full:

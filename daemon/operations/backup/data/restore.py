@@ -70,7 +70,7 @@ class Restorer:
         if run.staged:
             async with self.imports.beside(target) as path:
                 await self.room.host.make_room(target.volume_id, run.restore.bytes)
-                result = await self._staged(work, path, target)
+                result = await self._restore_staged(work, path, target)
             await self.imports.wait_stored(result.trash_id)
             return result
         if run.path:
@@ -105,7 +105,7 @@ class Restorer:
             result.warnings.append(f"only missing files came back; use --replace to overwrite the {left} too")
         return result
 
-    async def _staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
+    async def _restore_staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
         run = work.job.run
         result = BackupResult()
         await self._check_data_inside(work, path)

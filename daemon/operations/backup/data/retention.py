@@ -8,8 +8,8 @@ from typing import NamedTuple
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.plan import find_subject
 from daemon.operations.backup.data.verification_plan import plan_recheck
-from daemon.state.backup_age import forgotten
-from daemon.state.backup_retention import annotate, expired, format_backups, remember
+from daemon.state.backup_age import forgotten_backups
+from daemon.state.backup_retention import annotate, expired_backups, format_backups, remember
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
@@ -80,10 +80,12 @@ def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) 
     annotate(series, status)
     series = [backup for backup in series if not backup.incomplete]
     newest = [backup for backup in series if status.good.files and backup.id.startswith(status.good.snapshot.id)]
-    is_behind = status.HasField("ahead") or forgotten(subject, series)
+    is_behind = status.HasField("ahead") or forgotten_backups(subject, series)
     if policy is None or not newest or is_behind or status.HasField("before_shrinking"):
         return Cleanup(subject, series, [])
-    return Cleanup(subject, series, [backup for backup in expired(series, policy, now_unix_ms) if backup not in newest])
+    return Cleanup(
+        subject, series, [backup for backup in expired_backups(series, policy, now_unix_ms) if backup not in newest]
+    )
 
 
 def _unused_images(kept: Sequence[BackupSnapshot]) -> list[str]:

@@ -72,7 +72,7 @@ class RoomMaker:
         while True:
             free_bytes = await self._free_bytes(work)
             try:
-                return await self._watched(work, path, attempt)
+                return await self._load_watching_space(work, path, attempt)
             except FAILURES as error:
                 if not _lacked_space(work, error):
                     raise
@@ -145,7 +145,7 @@ class RoomMaker:
             await trio.sleep(POLL_S)
         return ""
 
-    async def _watched(self, work: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
+    async def _load_watching_space(self, work: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
         """Notes whether space runs short during a load, because each server has its own way to fail then."""
 
         async def watch() -> None:

@@ -14,7 +14,7 @@ from daemon.node.errors import Refused
 from daemon.node.rpc.service import Send
 from daemon.operations.backup.cluster.target_access import host_access, operator_access
 from daemon.operations.backup.data import passwords, retention, verification_plan
-from daemon.operations.backup.data.plan import running
+from daemon.operations.backup.data.plan import running_subjects
 from daemon.operations.backup.data.retries import result_of
 from daemon.operations.backup.data.target_locks import TargetLocks
 from daemon.operations.backup.data.targets import OpenRepository
@@ -67,7 +67,7 @@ class TargetMaintenance:
 
     def start_due(self, nursery: trio.Nursery) -> None:
         store = self._voter.store
-        in_use = {status_of(subject).run.target for subject in running(store)}
+        in_use = {status_of(subject).run.target for subject in running_subjects(store)}
         for target in () if is_rehearsal(store) else store.table(BackupTarget):
             if self._locks.is_reserved(name := target.meta.name):
                 continue

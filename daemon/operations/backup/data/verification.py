@@ -110,7 +110,9 @@ class Verifier:
         self.repaired, self.packs = True, await self.hosts.packs()
         snapshots = await self.hosts.snapshots()
         unreadable = await self.hosts.unreadable_snapshots()
-        damaged = await _damaged(self.hosts, [snapshot for snapshot in snapshots if snapshot.id not in unreadable])
+        damaged = await _damaged_snapshots(
+            self.hosts, [snapshot for snapshot in snapshots if snapshot.id not in unreadable]
+        )
         if not (damaged or corrupt or unreadable):
             try:
                 await self.hosts.check("100%" if cause.ids else "")
@@ -192,7 +194,7 @@ class Verifier:
             await self._report(name, "; ".join(format_shrinking(subject, good)), failed=True)
 
 
-async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:
+async def _damaged_snapshots(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:
     """Returns the snapshots that lack data, found by bisection."""
     ids = [snapshot_id for snapshot in snapshots for snapshot_id in (snapshot.id, snapshot.files_id) if snapshot_id]
     if not snapshots or (len(ids) <= IDS_AT_ONCE_MAX and await repository.are_whole(ids)):
@@ -200,7 +202,10 @@ async def _damaged(repository: Repository, snapshots: Sequence[BackupSnapshot]) 
     if len(snapshots) == 1:
         return [*snapshots]
     half = len(snapshots) // 2
-    return [*await _damaged(repository, snapshots[:half]), *await _damaged(repository, snapshots[half:])]
+    return [
+        *await _damaged_snapshots(repository, snapshots[:half]),
+        *await _damaged_snapshots(repository, snapshots[half:]),
+    ]
 
 
 async def _restore_sample(repository: Repository, snapshot: BackupSnapshot) -> str:

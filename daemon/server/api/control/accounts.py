@@ -23,7 +23,9 @@ class ControlAccounts:
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
         store = await call.current_store()
         found = (
-            [accounts.redacted(accounts.find_account(store, request.name))] if request.name else accounts.listed(store)
+            [accounts.redacted(accounts.find_account(store, request.name))]
+            if request.name
+            else accounts.list_accounts_redacted(store)
         )
         return api.ListAccountsReply(accounts=found, now_unix_ms=clock.unix_ms())
 

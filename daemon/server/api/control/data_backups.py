@@ -142,7 +142,7 @@ class ControlDataBackups:
             annotate(states, find_target(call.store, request.target).status)
             mark_foreign(states, own_cluster(call.store))
             return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
-        volume = _named(call, request.volume)
+        volume = _find_volume(call, request.volume)
         restored = (slot_volume.backup_status.restored for slot_volume in runs_plan.with_slots(call.store, volume))
         last = max((run for run in restored if run.id), key=lambda run: run.started_unix_ms, default=None)
         snapshots, _ = await self._find(call, volume, request, {}, slots=True)
@@ -151,7 +151,7 @@ class ControlDataBackups:
     async def remove_backups(self, request: messages.RemoveBackupsRequest, call: Call) -> messages.ListBackupsReply:
         refuse_in_rehearsal(store := await call.current_store(), TARGET_WRITES)
         if request.volume:
-            subject: Subject = (volume := _named(call, request.volume))
+            subject: Subject = (volume := _find_volume(call, request.volume))
             target = _target_of(call, volume, request.target)
         else:
             check_action(call.access, [BackupTarget()])
@@ -268,14 +268,14 @@ async def _to_restore(call: Call, named: str) -> list[Volume]:
     until_s = trio.current_time() + DECISION_S_MAX
     while True:
         nodes = store.table(Node).by_id()
-        volumes = [*runs_plan.with_slots(store, _named(call, named))] if named else waiting_volumes(store)
+        volumes = [*runs_plan.with_slots(store, _find_volume(call, named))] if named else waiting_volumes(store)
         changing = any(is_undecided(volume, nodes) or is_being_released(store, volume) for volume in volumes)
         if trio.current_time() > until_s or not changing:
             return volumes
         await trio.sleep(WAIT_S)
 
 
-def _named(call: Call, text: str) -> Volume:
+def _find_volume(call: Call, text: str) -> Volume:
     """Returns the named volume, or a stub, since deleted ones have backups too. Raises Refused if access is denied."""
     try:
         volume = find_volume(call.store, text)

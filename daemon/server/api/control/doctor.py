@@ -6,7 +6,7 @@ import grpc
 
 from daemon.access.call import Call
 from daemon.monitoring.doctor.agent import DoctorAgent
-from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, ClusterCheck, ServiceFindings, why
+from daemon.monitoring.doctor.cluster_check import HOST_S_MAX, ClusterCheck, ServiceFindings, describe_no_answer
 from daemon.monitoring.doctor.trace.tracer import PathTracer
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
@@ -38,5 +38,5 @@ class ControlDoctor:
             return await answered(stub.ReadMetrics(messages.ReadMetricsRequest(), timeout=HOST_S_MAX))  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
             raise Refused(
-                f"read the metrics of {node.meta.name}: the host {why(node, error)}", Kind.UNAVAILABLE
+                f"read the metrics of {node.meta.name}: the host {describe_no_answer(node, error)}", Kind.UNAVAILABLE
             ) from error

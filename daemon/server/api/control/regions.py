@@ -120,7 +120,7 @@ class ControlRegions:
         cluster = cluster_of(store)
         reply = api.ListRegionsReply(name=cluster.region, cluster_id=cluster.meta.id, now_unix_ms=clock.unix_ms())
         for region in sorted(store.table(Region), key=lambda region: region.meta.name):
-            reply.regions.append(without_secrets(region) if rights.has(Verb.VIEW) else _brief(region))
+            reply.regions.append(without_secrets(region) if rights.has(Verb.VIEW) else _region_summary(region))
             if rights.is_admin and (account := store.get(Account, region.account_id)) is not None:
                 reply.grants[region.meta.name].CopyFrom(api.RegionGrants(grants=account.grants))
         return reply
@@ -135,7 +135,7 @@ class ControlRegions:
         return await self._exchange.answer(account.meta.id, request)
 
 
-def _brief(region: Region) -> Region:
+def _region_summary(region: Region) -> Region:
     return Region(
         meta=Meta(id=region.meta.id, name=region.meta.name),
         cluster_id=region.cluster_id,

@@ -48,7 +48,9 @@ class ControlReleases:
             cipher = variable_cipher(draft.store, call.identity)
             if call.has_committed(request.request_id) or _is_taken_back(draft.store, app, request.failed_release):
                 warnings = find_release(draft.store, app).warnings
-                return control.PlanAppReply(services_skipped=_skipped(draft.store, app), warnings=warnings), app
+                return control.PlanAppReply(
+                    services_skipped=_skipped_services(draft.store, app), warnings=warnings
+                ), app
             if request.failed_release:
                 return plan_failure(draft, app, request.failure, asked, cipher)
             return plan_rollback(draft, app, asked, cipher)
@@ -88,5 +90,5 @@ def _is_taken_back(store: Store, app: objects.App, failed: int) -> bool:
     return True
 
 
-def _skipped(store: Store, app: objects.App) -> list[str]:
+def _skipped_services(store: Store, app: objects.App) -> list[str]:
     return sorted(name for name, service in services_of(store, app).items() if service.skipped)

@@ -6,7 +6,7 @@ from daemon.access.call import Call
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.certificates import PeerKind
 from daemon.operations.rotation.controller import RotationController, is_absent
-from daemon.operations.rotation.exposed import exposed
+from daemon.operations.rotation.exposed import exposed_objects
 from daemon.operations.rotation.plan import is_running, plan_start
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -47,5 +47,5 @@ class ControlRotation:
             cluster_id=call.identity.cluster_id,
         )
         if request.exposed:
-            reply.exposed.extend(exposed(store, rotation.started_unix_ms or now_unix_ms, now_unix_ms))
+            reply.exposed.extend(exposed_objects(store, rotation.started_unix_ms or now_unix_ms, now_unix_ms))
         return reply

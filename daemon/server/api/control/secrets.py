@@ -21,7 +21,7 @@ def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.Tas
     for file in app.files:
         content = secrets.token_hex(GENERATED_BYTES).encode() if file.generate else file.content
         check_file(file.kind, file.name, content)
-        found.append(_prepared(identity, file.kind, app.tenant, file.name, content))
+        found.append(_prepare_file(identity, file.kind, app.tenant, file.name, content))
         found[-1].generated = file.generate
         found[-1].meta.labels.update(file.labels)
     return found
@@ -31,9 +31,9 @@ class ControlFiles:
     """Runs on the leader."""
 
     async def create_file(self, request: control.CreateFileRequest, call: Call) -> control.CreateFileReply:
-        call, name = _named(call, request.name)
+        call, name = _parse_name(call, request.name)
         check_file(request.kind, name, request.content)
-        file = _prepared(call.identity, request.kind, call.tenant, name, request.content)
+        file = _prepare_file(call.identity, request.kind, call.tenant, name, request.content)
         file.meta.labels.update(request.labels)
         async with validation_lock(call.store, call.tenant):
             warnings = await validate_version(call, file, request.content)
@@ -42,23 +42,23 @@ class ControlFiles:
         return reply
 
     async def list_files(self, request: control.ListFilesRequest, call: Call) -> control.ListFilesReply:
-        call, name = _named(call, request.name)
+        call, name = _parse_name(call, request.name)
         store = await call.current_store()
         return control.ListFilesReply(files=list_files(store, call.tenant, request.kind, name))
 
     async def remove_file(self, request: control.RemoveFileRequest, call: Call) -> control.RemoveFileReply:
-        call, name = _named(call, request.name)
+        call, name = _parse_name(call, request.name)
         file = await call.commit(lambda draft: plan_remove_file(draft, call.tenant, request.kind, name))
         return control.RemoveFileReply(file=file)
 
 
-def _prepared(
+def _prepare_file(
     identity: Identity, kind: objects.FileKind.ValueType, tenant: str, name: str, content: bytes
 ) -> objects.TaskFile:
     return prepare_file(kind, tenant, name, content, identity.cluster_id, identity.cluster_key)
 
 
-def _named(call: Call, text: str) -> tuple[Call, str]:
+def _parse_name(call: Call, text: str) -> tuple[Call, str]:
     """Parses NAME or TENANT/NAME, and returns the call scoped to that tenant, and the name."""
     tenant, _, name = text.rpartition("/")
     return call.in_tenant(tenant), name

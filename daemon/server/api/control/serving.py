@@ -11,7 +11,12 @@ from daemon.access.on_behalf import admit
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from daemon.state.primaries import why_without_primary
-from daemon.workloads.deploy.serving import awaits_own_certificate, check_app_serving, concerns, needs_other_hosts
+from daemon.workloads.deploy.serving import (
+    affects_services,
+    awaits_own_certificate,
+    check_app_serving,
+    needs_other_hosts,
+)
 from daemon.workloads.releases.controller import advance_release
 from daemon.workloads.releases.listing import verdict_on
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
@@ -38,7 +43,9 @@ class ControlServing:
         revision = store.revision
 
         def faults() -> list[PlannerFault]:
-            return [fault for fault in leading.faults.current(store).values() if concerns(store, fault, services)]
+            return [
+                fault for fault in leading.faults.current(store).values() if affects_services(store, fault, services)
+            ]
 
         if any(map(needs_other_hosts, services)):
             await _wait(lambda: not any(why_without_primary(store, service) for service in services))

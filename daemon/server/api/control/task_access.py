@@ -49,7 +49,7 @@ class ControlTaskAccess:
 
     async def stop_task(self, request: control.StopTaskRequest, call: Call) -> control.StopTaskReply:
         store = call.store
-        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
+        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
         task = lookup.running_task(store, request.target) if not running else running[0]
         if len(running) > 1:
             names = ", ".join(sorted(f"{task.app}/{task.meta.name}" for task in running[:10]))
@@ -67,7 +67,7 @@ class ControlTaskAccess:
 
     async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
         store = call.store
-        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
+        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
         if not running:
             lookup.running_task(store, request.target)  # raises with the reason
         if len(running) > TASKS_SIGNALLED_MAX:
@@ -101,7 +101,7 @@ class ControlTaskAccess:
 
     async def read_usage(self, request: control.ReadUsageRequest, call: Call) -> control.ReadUsageReply:
         store = call.store
-        found = [task for task in _tasks_of(store, request.targets) if _running(task)]
+        found = [task for task in _tasks_of(store, request.targets) if _is_running(task)]
         by_node: dict[str, dict[str, objects.Task]] = {}
         for task in found:
             by_node.setdefault(task.node_id, {})[task.meta.id] = task
@@ -218,7 +218,7 @@ def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
     return list(found.values())
 
 
-def _running(task: objects.Task) -> bool:
+def _is_running(task: objects.Task) -> bool:
     return task.status.state == objects.TASK_STATE_RUNNING and bool(task.node_id)
 
 

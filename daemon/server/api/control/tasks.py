@@ -44,9 +44,11 @@ class ControlTasks:
         return reply
 
     async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
-        from daemon.leader.orchestration.placement.explain import why  # loads the scheduler; only leaders need it
+        from daemon.leader.orchestration.placement.explain import (
+            explain_placement,  # loads the scheduler; only leaders need it
+        )
 
-        return why(await call.current_store(), request, clock.unix_ms())
+        return explain_placement(await call.current_store(), request, clock.unix_ms())
 
     async def watch_tasks(self, request: control.ListTasksRequest, call: Call, send: Send) -> None:
         store = await call.current_store()

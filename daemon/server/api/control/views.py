@@ -73,7 +73,7 @@ def without_history(service: objects.Service) -> objects.Service:
 def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """Returns the requested tasks and services, oldest slot first. A task may be named in place of a service. The
     tasks are as stored, without specs; see daemon/server/api/task_replies.py."""
-    services, tasks = _listed(store, request)
+    services, tasks = _select_tasks(store, request)
     found = sorted(tasks, key=task_order)
     return control.ListTasksReply(
         tasks=found,
@@ -90,7 +90,7 @@ def is_paged(request: control.ListTasksRequest) -> bool:
 
 def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """Returns one page of tasks in id order, so that no change makes a later page skip or repeat a task."""
-    services, tasks = _listed(store, request)
+    services, tasks = _select_tasks(store, request)
     if request.node or request.service or request.app:
         tasks = sorted((task for task in tasks if task.meta.id > request.after), key=_id)
     page, more = _page(tasks, request.limit)
@@ -142,7 +142,9 @@ def _nodes_of(store: Store, tasks: Iterable[objects.Task]) -> list[objects.Node]
     return list(filter(None, map(store.table(objects.Node).get, sorted({task.node_id for task in tasks}))))
 
 
-def _listed(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], Iterable[objects.Task]]:
+def _select_tasks(
+    store: Store, request: control.ListTasksRequest
+) -> tuple[list[objects.Service], Iterable[objects.Task]]:
     services, named = _asked_for(store, request)
     by_app = bool(request.app or request.service)
     ids = {service.meta.id for service in services if by_app}

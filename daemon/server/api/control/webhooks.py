@@ -27,7 +27,7 @@ class ControlWebhooks:
     async def test_webhooks(
         self, request: webhooks_pb2.TestWebhooksRequest, call: Call
     ) -> webhooks_pb2.TestWebhooksReply:
-        chosen = _chosen(call, list(request.names))
+        chosen = _webhooks_to_test(call, list(request.names))
         await call.audit(*chosen)
         reply = webhooks_pb2.TestWebhooksReply()
         async with trio.open_nursery() as nursery:
@@ -37,7 +37,7 @@ class ControlWebhooks:
         return reply
 
 
-def _chosen(call: Call, names: list[str]) -> list[Webhook]:
+def _webhooks_to_test(call: Call, names: list[str]) -> list[Webhook]:
     """Returns the webhooks to test. Heartbeat ones must be named, as a request reports all is well. Raises Refused."""
     known = sorted(call.store.table(Webhook), key=lambda webhook: (webhook.meta.name, webhook.meta.tenant))
     for name in names:

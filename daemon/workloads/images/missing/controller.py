@@ -101,12 +101,12 @@ class _LeaderWrites:
     name: str
 
     async def commit(self, plan: Plan[R]) -> R:
-        return await self.voter.leading().writer.commit(partial(self._checked, plan))
+        return await self.voter.leading().writer.commit(partial(self._run_checked_plan, plan))
 
     async def dry_run(self, plan: Plan[R]) -> R:
-        return self._checked(plan, Draft(self.voter.store, clock.unix_ms(), new_id))
+        return self._run_checked_plan(plan, Draft(self.voter.store, clock.unix_ms(), new_id))
 
-    def _checked(self, plan: Plan[R], draft: Draft) -> R:
+    def _run_checked_plan(self, plan: Plan[R], draft: Draft) -> R:
         store = draft.store
         # Meanwhile the image may have been loaded, or its tenant removed or isolated.
         if self.name not in wanted_images(store).get(self.importer, ()):

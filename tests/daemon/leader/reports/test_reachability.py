@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.leader.reports.conditions import CONDITIONS_MAX, merged
+from daemon.leader.reports.conditions import CONDITIONS_MAX, merge_conditions
 from daemon.leader.reports.reachability import READY_MS_MIN, unreachable_hosts
 from proto import objects_pb2 as objects
 
@@ -33,7 +33,7 @@ def judged(count: int, failing: Pairs, kind: str = "overlay path", **changes: ob
             meta=objects.Meta(id=str(number), created_unix_ms=number),
             state=objects.NODE_STATE_READY,
             state_since_unix_ms=NOW_MS - READY_MS_MIN,
-            conditions=merged([], conditions, (), NOW_MS),
+            conditions=merge_conditions([], conditions, (), NOW_MS),
         )
         for number, conditions in reported.items()
     ]
@@ -92,12 +92,12 @@ def test_the_only_host_that_takes_tasks_is_not_barred() -> None:
 def test_conditions_of_paths_are_the_first_to_be_left_out() -> None:
     closed = [objects.NodeCondition(kind="probe port", node_id=str(each)) for each in range(CONDITIONS_MAX)]
     others = [objects.NodeCondition(kind="underlay path", node_id="a"), objects.NodeCondition(kind="proxy")]
-    assert [each.kind for each in merged([], closed + others, (), NOW_MS)[:2]] == ["proxy", "underlay path"]
+    assert [each.kind for each in merge_conditions([], closed + others, (), NOW_MS)[:2]] == ["proxy", "underlay path"]
 
 
 def test_a_report_neither_sets_nor_clears_the_condition() -> None:
     condition = objects.NodeCondition(kind="unreachable", since_unix_ms=1)
     many = [objects.NodeCondition(kind="overlay path", node_id=str(each)) for each in range(2 * CONDITIONS_MAX)]
-    assert merged([], [condition], (), NOW_MS) == []
-    assert merged([condition], [], (), NOW_MS) == [condition]
-    assert merged([condition], many, (), NOW_MS)[-1] == condition
+    assert merge_conditions([], [condition], (), NOW_MS) == []
+    assert merge_conditions([condition], [], (), NOW_MS) == [condition]
+    assert merge_conditions([condition], many, (), NOW_MS)[-1] == condition

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from daemon.leader.reports.conditions import CONDITIONS_MAX, merged
+from daemon.leader.reports.conditions import CONDITIONS_MAX, merge_conditions
 from daemon.leader.reports.plan import plan_reports
 from daemon.monitoring.doctor.findings.cluster import Answer, ClusterFacts, cluster_findings
 from daemon.monitoring.doctor.findings.host import HostFacts, format_drift, host_findings
@@ -290,19 +290,19 @@ def condition(kind: str, node_id: str = "", message: str = "", since: int = 0) -
 
 def test_conditions_keep_since_when_they_hold() -> None:
     before = [condition("overlay path", "n2", "old words", 5), condition("underlay path", "n3", "", 6)]
-    after = merged(before, [condition("overlay path", "n2", "new words"), condition("disk")], (), 100)
+    after = merge_conditions(before, [condition("overlay path", "n2", "new words"), condition("disk")], (), 100)
     assert after == [condition("disk", "", "", 100), condition("overlay path", "n2", "new words", 5)]
-    assert merged(after, after, (), 200) == after
+    assert merge_conditions(after, after, (), 200) == after
 
 
 def test_paths_to_hosts_that_are_down_are_no_conditions() -> None:
     reported = [condition("overlay path", "n2"), condition("underlay path", "n2"), condition("disk", "n2")]
-    assert [each.kind for each in merged([], reported, {"n2"}, 1)] == ["disk"]
+    assert [each.kind for each in merge_conditions([], reported, {"n2"}, 1)] == ["disk"]
 
 
 def test_conditions_are_bounded() -> None:
     reported = [condition("underlay path", f"n{number:04}") for number in range(1000)]
-    after = merged([], reported, (), 1)
+    after = merge_conditions([], reported, (), 1)
     assert len(after) == CONDITIONS_MAX
     assert after[-1].message == f"{1000 - CONDITIONS_MAX + 1} more conditions"
 

@@ -10,7 +10,7 @@ from daemon.monitoring.webhooks.alerts_plan import (
     GROUP_INTERVAL_MS,
     UNSENT_KEPT_MS,
     UNSENT_MS_MAX,
-    due,
+    due_messages,
     wants,
     why_no_heartbeat,
 )
@@ -88,7 +88,7 @@ def test_changes_of_a_group_are_gathered_and_it_fires_until_its_last_alert_ends(
     leader.put(alert("a"), alert("b"))
     assert len(leader.take(chat)) == 1
     leader.put(ended(leader, "a"), alert("b", **CRITICAL), alert("c"))
-    assert due(leader.store, chat, leader.model.now_unix_ms).again_ms and not leader.take(chat)
+    assert due_messages(leader.store, chat, leader.model.now_unix_ms).again_ms and not leader.take(chat)
     leader.model.now_unix_ms += GROUP_INTERVAL_MS
     (message,) = leader.take(chat)
     assert (message.title(""), len(message.resolved)) == ("[CRITICAL] b host-2 and 1 more", 1)
@@ -100,7 +100,7 @@ def test_a_flood_reaches_people_as_one_message_and_programs_by_group(leader: Lea
     program = leader.webhook(events=["alert"])
     leader.put(*(alert(subject=f"host-{number}") for number in range(300)))
     assert titles(leader, chat) == ["[WARNING] host-down host-0 and 299 more"]
-    assert len(due(leader.store, program, leader.model.now_unix_ms).messages) == 300
+    assert len(due_messages(leader.store, program, leader.model.now_unix_ms).messages) == 300
     leader.model.apply(TransactionBuilder().delete(chat).delete(program))
     leader.record()
     assert not len(leader.store.table(Notice))

@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from daemon.monitoring.webhooks.alerts_plan import due, plan_delivered, plan_notices
+from daemon.monitoring.webhooks.alerts_plan import due_messages, plan_delivered, plan_notices
 from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver
 from daemon.monitoring.webhooks.message import Message
@@ -87,7 +87,7 @@ class Leader:
 
     def take(self, webhook: Webhook, repeat: bool = False) -> list[Message]:
         """What is due, which counts as sent from now on."""
-        messages = list(due(self.store, webhook, self.model.now_unix_ms, repeat).messages)
+        messages = list(due_messages(self.store, webhook, self.model.now_unix_ms, repeat).messages)
         for message in messages:
             if builder := transaction_of(
                 plan_delivered, Draft(self.store, self.model.now_unix_ms, str), webhook, message

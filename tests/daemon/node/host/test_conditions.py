@@ -32,7 +32,7 @@ from daemon.node.host.conditions import (
     Readings,
     conditions_of,
 )
-from daemon.node.host.facts import stalled, write_error
+from daemon.node.host.facts import stall_fraction, write_error
 from daemon.node.host.system import System
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -88,9 +88,9 @@ def test_what_is_broken_is_said_and_containerd_has_time_to_start_anew() -> None:
 
 def test_pressure_as_the_kernel_says_it(tmp_path: Path) -> None:
     text = "some avg10=82.48 avg60=53.41 avg300=33.04 total=1\nfull avg10=0.10 avg60=0.20 avg300=0.00 total=0\n"
-    assert stalled(text, "some", "avg300") == pytest.approx(0.3304)
-    assert stalled(text, "full", "avg60") == pytest.approx(0.002)
-    assert stalled("", "full", "avg60") == 0
+    assert stall_fraction(text, "some", "avg300") == pytest.approx(0.3304)
+    assert stall_fraction(text, "full", "avg60") == pytest.approx(0.002)
+    assert stall_fraction("", "full", "avg60") == 0
     assert write_error(tmp_path) == "" and not list(tmp_path.iterdir())
     assert write_error(tmp_path / "nothing") != ""
 

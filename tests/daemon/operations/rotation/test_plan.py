@@ -17,7 +17,7 @@ from daemon.operations.rotation.plan import is_running, plan_next_phase, plan_st
 from daemon.state.draft import Draft
 from daemon.state.route_ca import route_authority
 from proto import objects_pb2 as objects
-from proto.formats.authorities import AUTHORITIES_MAX, endorse, fingerprints, verified
+from proto.formats.authorities import AUTHORITIES_MAX, endorse, fingerprints, verified_cas
 from proto.http_pb2 import Certificate
 from proto.rotation_pb2 import StartRotationRequest
 from proto.rules.levels import ACCESS_LEVEL
@@ -51,8 +51,8 @@ def test_each_remembered_ca_leads_to_the_present_one(tmp_path: Path) -> None:
     forgotten, *remembered = (rotate(cluster) for _ in range(AUTHORITIES_MAX))
     stored = cluster_of(cluster.store)
     for known in remembered:
-        assert verified(stored, [known]) == [x509.load_pem_x509_certificate(stored.ca_certificate_pem)]
-    assert verified(stored, [forgotten]) == []
+        assert verified_cas(stored, [known]) == [x509.load_pem_x509_certificate(stored.ca_certificate_pem)]
+    assert verified_cas(stored, [forgotten]) == []
 
 
 def test_the_chain_leads_neither_back_nor_to_a_stranger(tmp_path: Path) -> None:
@@ -65,7 +65,7 @@ def test_the_chain_leads_neither_back_nor_to_a_stranger(tmp_path: Path) -> None:
     claimed.authorities.add(
         certificate_pem=stranger.certificate_pem(), endorsement=endorse(old.key, stranger.certificate), trusted=True
     )
-    assert verified(claimed, [present]) == []
+    assert verified_cas(claimed, [present]) == []
 
 
 def test_older_builds_hold_a_rotation_up(tmp_path: Path) -> None:

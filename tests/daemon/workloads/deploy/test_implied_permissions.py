@@ -8,7 +8,7 @@ import pytest
 
 from daemon.node.config.sections import Config
 from daemon.node.errors import Refused
-from daemon.state.permissions import Requester, refused, required_access
+from daemon.state.permissions import Requester, denied_access, required_access
 from daemon.workloads.commands.own_folders import mount_warnings
 from daemon.workloads.deploy.implied_permissions import check_debug
 from proto import objects_pb2 as objects
@@ -142,7 +142,7 @@ def test_a_certificate_for_logs_cannot_leave_its_allowed_folder(path: str) -> No
     permissions = [
         Permission(kind="KIND_LOG_RECEIVER", **each) for each in ({"limit": True}, {"value": "/etc/ssl/logs"})
     ]
-    assert refused(asked, Requester("default", "shop", "web"), "node", None, permissions)
+    assert denied_access(asked, Requester("default", "shop", "web"), "node", None, permissions)
 
 
 def test_debugging_among_the_processes_of_the_host_needs_the_capability() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from daemon.workloads.deploy.origin import REMEMBERED_MAX, remembered, same_project
+from daemon.workloads.deploy.origin import REMEMBERED_MAX, merge_origins, same_project
 from proto import objects_pb2 as objects
 from tests.daemon.cluster_model import ClusterModel, app_spec, service_spec
 
@@ -58,7 +58,7 @@ def test_without_a_repository_other_services_are_another_project() -> None:
 def test_all_places_of_a_project_are_remembered_up_to_a_bound() -> None:
     known = objects.Origin()
     for number in range(REMEMBERED_MAX + 5):
-        known = remembered(known, objects.Origin(folders=[f"place {number}"]))
+        known = merge_origins(known, objects.Origin(folders=[f"place {number}"]))
     assert len(known.folders) == REMEMBERED_MAX
     assert known.folders[0] == f"place {REMEMBERED_MAX + 4}"
 

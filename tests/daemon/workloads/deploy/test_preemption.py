@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from daemon.state.draft import Draft
 from daemon.workloads.deploy.plan import plan_deploy
 from proto import objects_pb2 as objects
@@ -208,7 +208,7 @@ def test_a_job_that_was_stopped_for_another_is_done_when_it_has_run_to_its_end()
 
 def test_why_says_whom_it_stops_what_it_waits_for_and_for_whom_one_was_stopped() -> None:
     def ask(target: str) -> why_pb2.WhyTask:
-        (entry,) = why(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms).tasks
+        (entry,) = explain_placement(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms).tasks
         return entry
 
     model = ClusterModel(1)
@@ -232,7 +232,7 @@ def test_why_says_whom_it_stops_what_it_waits_for_and_for_whom_one_was_stopped()
 
 def test_why_counts_what_those_take_that_come_before() -> None:
     def stops(target: str) -> list[str]:
-        (entry,) = why(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms).tasks
+        (entry,) = explain_placement(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms).tasks
         return list(entry.stops)
 
     model = ClusterModel(1)

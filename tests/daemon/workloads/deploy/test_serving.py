@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.node.host.conditions import PROXY
-from daemon.workloads.deploy.serving import check_app_serving, concerns
+from daemon.workloads.deploy.serving import affects_services, check_app_serving
 from proto import objects_pb2 as objects
 from proto.faults_pb2 import CheckServingReply, PlannerFault
 from raft.transaction import TransactionBuilder
@@ -80,5 +80,5 @@ def test_only_a_fault_that_keeps_the_app_from_working_fails_the_deploy(blocking:
 def test_the_fault_of_a_policy_concerns_the_services_that_it_closes(policy: dict, expected: bool) -> None:
     model, meta = ClusterModel(1), objects.Meta(id="policy", name="closed", tenant="default")
     model.apply(TransactionBuilder().create(objects.Policy(meta=meta, **policy)))
-    assert concerns(model.store, PlannerFault(meta=meta, subject_id="policy"), [PLAIN]) == expected
-    assert not concerns(model.store, PlannerFault(meta={"tenant": "red"}, subject_id="policy"), [PLAIN])
+    assert affects_services(model.store, PlannerFault(meta=meta, subject_id="policy"), [PLAIN]) == expected
+    assert not affects_services(model.store, PlannerFault(meta={"tenant": "red"}, subject_id="policy"), [PLAIN])

@@ -241,7 +241,7 @@ class SimulatedLogs(TaskLogs):
             self._held[folder.name] = trio.Event()
 
     def ship(self, request: ContainerRequest) -> None:
-        if receivers.of(request, request.id, self._containerd.host.name) is not None:
+        if receivers.from_request(request, request.id, self._containerd.host.name) is not None:
             raise NotImplementedError("simulated logs are not shipped")
 
     def make_stdin(self, task_id: str) -> str:

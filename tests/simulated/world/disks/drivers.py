@@ -21,7 +21,7 @@ from proto.storage_pb2 import VolumeSnapshot
 from spec.volumes.storage import BTRFS, is_incremental, is_tracked
 from storage.drivers.driver import Driver
 from storage.drivers.simple import CONTENT, Local
-from storage.erase import superseded as remove_tree
+from storage.erase import remove_superseded as remove_tree
 from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_source
 from storage.tracking.marks import FINAL

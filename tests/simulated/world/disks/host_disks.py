@@ -14,7 +14,7 @@ import trio
 from daemon.agent.volumes.disks import mounts_folder
 from proto.storage_pb2 import Pool
 from spec.volumes.storage import DEFAULT_POOL
-from storage.erase import superseded as remove_tree
+from storage.erase import remove_superseded as remove_tree
 from storage.holds import Holds
 from storage.pools import PoolPlace
 from tests.simulated.world.disks.drivers import LIVE

@@ -56,7 +56,7 @@ class Command:
             (connection, "records_of", self._records_of),
             (connection, "_open", self._open),
             (exchange, "_dial", self._dial_join_port),
-            (exchange, "_secured", lambda context, plain: plain.secured(context)),
+            (exchange, "_wrap_tls", lambda context, plain: plain.secured(context)),
         ]
 
     @property

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from daemon.leader.orchestration.placement.devices import DeviceInventory, offer_of
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from proto import objects_pb2 as objects
 from proto import why_pb2
 from raft.store import Store
@@ -146,7 +146,7 @@ def test_a_device_is_given_back_when_nothing_of_its_task_is_left_and_not_before(
     assert held in pending.status.message
     assert "host-1 and host-3 do not have 1 nvidia.com/gpu;" in pending.status.message
 
-    reply = why(model.store, why_pb2.WhyRequest(target=f"shop/{pending.meta.name}"), model.now_unix_ms)
+    reply = explain_placement(model.store, why_pb2.WhyRequest(target=f"shop/{pending.meta.name}"), model.now_unix_ms)
     hosts = {host.node: host.against[0] for host in reply.tasks[0].hosts}
     first, second = (f"shop/{task.meta.name}" for task in model.tasks("train") if task.node_id)
     assert hosts["host-2"].reason == (

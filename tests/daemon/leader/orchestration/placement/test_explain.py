@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from daemon.leader.orchestration.controller import relevant
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from daemon.node.errors import Refused
 from proto import objects_pb2 as objects
 from proto import why_pb2
@@ -15,7 +15,7 @@ from tests.daemon.cluster_model import GIB, ClusterModel, app_spec, service_spec
 
 
 def ask(model: ClusterModel, target: str) -> why_pb2.WhyReply:
-    return why(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms)
+    return explain_placement(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms)
 
 
 def test_every_host_says_all_that_is_against_it_and_the_nearest_comes_first() -> None:

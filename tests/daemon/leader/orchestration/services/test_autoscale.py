@@ -18,7 +18,7 @@ from daemon.leader.orchestration.services.autoscale import (
     apply_decision,
     ask,
     decide,
-    needed,
+    needed_replicas,
 )
 from daemon.leader.orchestration.services.autoscale_loads import Load, LoadSmoother, Measure, loads_of
 from daemon.leader.orchestration.services.canary import value_in
@@ -64,7 +64,7 @@ def load(values: Sequence[float | None], target: float = 10.0, problem: str = ""
     ],
 )
 def test_what_a_load_asks_for(values: list[float | None], tasks: int | None) -> None:
-    assert needed(values, 10.0) == tasks
+    assert needed_replicas(values, 10.0) == tasks
 
 
 def test_the_measure_that_asks_for_most_counts_and_an_unknown_one_keeps_what_there_is() -> None:

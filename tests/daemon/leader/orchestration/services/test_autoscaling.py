@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from daemon.leader.autoscaler import plan_autoscale, recommend
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from daemon.leader.orchestration.services.autoscale import History
 from daemon.leader.orchestration.services.revisions import find_revision, plan_revert
 from daemon.monitoring.events.plan import events_of
@@ -87,7 +87,7 @@ def test_a_service_begins_at_its_least_and_follows_its_load(model: Scaled) -> No
     for _ in range(5):
         model.step(0)
     assert len(model.serving("web")) == 2
-    reply = why(model.store, why_pb2.WhyRequest(target="web"), model.now_unix_ms)
+    reply = explain_placement(model.store, why_pb2.WhyRequest(target="web"), model.now_unix_ms)
     assert reply.scaled[0].service == "shop/web" and reply.scaled[0].autoscaling.replicas_before == 6
 
 

@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.leader.orchestration.balancing.rebalance import why_unmovable
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from daemon.leader.orchestration.services.companions import FOLLOW_OWNER_MS_MAX, KILLED
 from daemon.state.draft import Draft
 from daemon.state.migration import begin_move
@@ -74,7 +74,7 @@ def course(model: ClusterModel, each: Callable[[], None], rounds_max: int = 80) 
 
 
 def reason(model: ClusterModel, target: str) -> str:
-    (entry,) = why(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms).tasks
+    (entry,) = explain_placement(model.store, why_pb2.WhyRequest(target=target), model.now_unix_ms).tasks
     return entry.reason
 
 

@@ -16,7 +16,7 @@ from daemon.monitoring.doctor.trace.ends import (
     UNASSIGNED,
     find_source,
     find_target,
-    resolved,
+    with_resolved_addresses,
 )
 from daemon.monitoring.doctor.trace.plan import Evidence, trace
 from daemon.node.errors import Refused
@@ -348,7 +348,7 @@ def test_ends_are_found_by_what_people_say(world: World) -> None:
     assert target("example.com") == (NAME, "example.com", "example.com")
     assert find_target(store, "dbb", web, 0, "tcp").similar[0] == "db"
     assert find_target(store, "db", web, 0, "tcp").port == 5432
-    outside = resolved(store, web, find_target(store, "example.com", web, 80, "tcp"), ["198.51.100.7"])
+    outside = with_resolved_addresses(store, web, find_target(store, "example.com", web, 80, "tcp"), ["198.51.100.7"])
     assert (outside.kind, outside.label, outside.addresses) == (OUTSIDE, "example.com", ("198.51.100.7",))
 
 

@@ -14,7 +14,7 @@ from daemon.node.errors import Refused
 from daemon.node.identity.authority import open_authority
 from daemon.node.identity.identity import Identity
 from daemon.operations.backup.cluster.recovery_summary import recover_plan, require_best_survivor
-from daemon.operations.backup.cluster.restore import restored
+from daemon.operations.backup.cluster.restore import prepare_restore
 from daemon.operations.backup.cluster.schedule_plan import file_name, newest_unix_ms, plan_schedule
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
@@ -143,7 +143,7 @@ def test_a_backup_becomes_a_cluster_with_this_host_as_its_only_voter(tmp_path: P
     config = config_in(tmp_path / "new", "second")
     request = control.RestoreRequest(sealing_key=key, node_name="second", address=ADDRESS)
     description = objects.NodeDescription(hostname="second")
-    made = restored(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac, Sockets())
+    made = prepare_restore(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac, Sockets())
     made.write()
     identity = Identity.load(config.identity_folder)
     assert identity is not None
@@ -160,9 +160,9 @@ def test_a_backup_becomes_a_cluster_with_this_host_as_its_only_voter(tmp_path: P
 
     request.sealing_key = b"x" * 32
     with pytest.raises(Refused, match="passphrase"):
-        restored(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac, Sockets())
+        prepare_restore(config, io.BytesIO(content), request, description, now_unix_ms(), tunnel_mac, Sockets())
     with pytest.raises(Refused, match="cannot be used"):
-        restored(config, io.BytesIO(content[:-1]), request, description, now_unix_ms(), tunnel_mac, Sockets())
+        prepare_restore(config, io.BytesIO(content[:-1]), request, description, now_unix_ms(), tunnel_mac, Sockets())
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from daemon.leader.orchestration.placement.explain import why
+from daemon.leader.orchestration.placement.explain import explain_placement
 from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
 from daemon.node.errors import Refused
 from daemon.server.api.control.views import wanted_and_running
@@ -334,7 +334,7 @@ def test_tasks_leave_a_host_that_does_not_fit_any_more(volume: bool) -> None:
     labelled(model, "host-1", "off")
     model.settle()
     assert model.hosts("web") == ["host-1"] * 3  # nowhere to go
-    (entry,) = why(model.store, WhyRequest(target="web"), model.now_unix_ms).tasks
+    (entry,) = explain_placement(model.store, WhyRequest(target="web"), model.now_unix_ms).tasks
     assert "host-1 does not match node.labels.test == on" in entry.reason
     (finding,) = findings(model)
     assert "shop/web: web.1; web.2; web.3 may not run there any more: host-1 does not match" in finding.message
