@@ -122,12 +122,13 @@ class KeySequence:
 def parse_keys(text: str) -> bytes:
     """Parses a key sequence in Docker's format, such as "ctrl-p,ctrl-q". It may be empty. Raises ValueError."""
     keys = b""
-    for word in text.split(",") if text else []:
-        key = word.removeprefix("ctrl-")
-        if key != word and len(key) == 1 and ((key.isascii() and key.isalpha()) or key in "@[\\]^_"):
-            keys += bytes([ord(key.upper()) & 0x1F])
-        elif len(word) == 1 and word.isascii() and word.isprintable():
-            keys += word.encode()
-        else:
-            raise ValueError(f"{word!r} is not a key: use one character, or ctrl- and a letter or one of @[\\]^_")
+    if text:
+        for word in text.split(","):
+            key = word.removeprefix("ctrl-")
+            if key != word and len(key) == 1 and ((key.isascii() and key.isalpha()) or key in "@[\\]^_"):
+                keys += bytes([ord(key.upper()) & 0x1F])
+            elif len(word) == 1 and word.isascii() and word.isprintable():
+                keys += word.encode()
+            else:
+                raise ValueError(f"{word!r} is not a key: use one character, or ctrl- and a letter or one of @[\\]^_")
     return keys

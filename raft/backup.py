@@ -40,8 +40,9 @@ def backup_of(
         assert has_advanced
         yield writer.add(outgoing.piece.data)
     yield writer.finish()
-    for name, piece in files() if files is not None else ():
-        yield writer.files(name, piece)
+    if files is not None:
+        for name, piece in files():
+            yield writer.files(name, piece)
     yield writer.end()
 
 

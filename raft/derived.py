@@ -54,13 +54,15 @@ class Groups:
         self._keys_of = keys_of
 
     def change(self, identifier: str, before: Any, after: Any) -> None:
-        for key in self._keys_of(before) if before is not None else ():
-            if (group := self.ids.get(key)) is not None:
-                group.pop(identifier, None)
-                if not group:
-                    del self.ids[key]
-        for key in self._keys_of(after) if after is not None else ():
-            self.ids.setdefault(key, {})[identifier] = None
+        if before is not None:
+            for key in self._keys_of(before):
+                if (group := self.ids.get(key)) is not None:
+                    group.pop(identifier, None)
+                    if not group:
+                        del self.ids[key]
+        if after is not None:
+            for key in self._keys_of(after):
+                self.ids.setdefault(key, {})[identifier] = None
 
 
 class SortedRows(Generic[R]):

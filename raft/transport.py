@@ -363,13 +363,14 @@ class Transport:
             # Cancelled: a newer connection took its place, and nothing older may follow its messages.
             arrived = b"" if scope.cancel_called else line.read()
             ended = arrived == b""
-            for content in frames.add(arrived) if arrived else ():
-                if greeted:
-                    self.inbox.append((member, decode(content)))
-                    self._inbox_bytes += len(content)
-                else:
-                    self._take_hello(member, content, line)
-                    greeted = True
+            if arrived:
+                for content in frames.add(arrived):
+                    if greeted:
+                        self.inbox.append((member, decode(content)))
+                        self._inbox_bytes += len(content)
+                    else:
+                        self._take_hello(member, content, line)
+                        greeted = True
             if self.inbox:
                 self._ring()
             return not ended and self._inbox_bytes <= self._settings.inbox_bytes_max

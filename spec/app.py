@@ -196,8 +196,9 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
             table.read(definition, part, place)
             if table is VOLUME:
                 storage.take_driver_options(part.driver_options, part.storage, place["driver_opts"])
-            for key in _given_keys(definition) - {"name", "external"} if part.external else ():
-                place[key].refuse("has no effect together with external; set it in the app that defines it")
+            if part.external:
+                for key in _given_keys(definition) - {"name", "external"}:
+                    place[key].refuse("has no effect together with external; set it in the app that defines it")
             if not part.external and part.shared_name == f"{app.name}_{name}":
                 part.ClearField("shared_name")  # this is the default name
     services = entries(data.get("services"), top["services"])

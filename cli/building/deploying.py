@@ -110,17 +110,16 @@ def warn_of_other_options(model: Model, request: control_pb2.DeployAppRequest, c
     except CommandFailed:
         return  # the deploy itself reports the error
     images = cluster.read(f"look for the images of {source.app}").ListImages(control_pb2.ListImagesRequest()).images
-    for release in (
-        release for release in listing.releases if release.number == (source.number or listing.app.release)
-    ):
-        for name in sorted(services.keys() & set(release.services)):
-            digest = release.services[name].image_digest
-            options = {image.build.options for image in images if image.manifest_digest == digest} - {""}
-            if options and options_fingerprint(sections(model)[name]) not in options:
-                output.warn(
-                    f"{name} gets the image of {source.app}, which was built with other `args` or another `target` "
-                    "than these files have; put what differs into `environment`"
-                )
+    for release in listing.releases:
+        if release.number == (source.number or listing.app.release):
+            for name in sorted(services.keys() & set(release.services)):
+                digest = release.services[name].image_digest
+                options = {image.build.options for image in images if image.manifest_digest == digest} - {""}
+                if options and options_fingerprint(sections(model)[name]) not in options:
+                    output.warn(
+                        f"{name} gets the image of {source.app}, which was built with other `args` or another `target` "
+                        "than these files have; put what differs into `environment`"
+                    )
 
 
 def _needs(

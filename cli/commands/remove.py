@@ -41,8 +41,9 @@ def rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
     if options.volumes and (services := [target for target in options.targets if "/" in target]):
         raise CommandFailed(f"remove {services[0]}", "--volumes is for whole apps", EXIT_USAGE)
-    for target in options.targets if options.volumes else ():
-        _confirm_volumes(options, cluster, target)
+    if options.volumes:
+        for target in options.targets:
+            _confirm_volumes(options, cluster, target)
     removed = []
     for target in options.targets:
         found, trash_id = (
@@ -163,9 +164,10 @@ def down(options: argparse.Namespace) -> int:
         return EXIT_OK
     with waiting(cluster, operation, timeout_ms, f"The removal continues; see: fairway ps {spec.name}") as wait:
         tasks = control_pb2.ListTasksRequest(app=spec.name)
-        for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s) if removed else ():
-            if not listing.services and not listing.tasks:
-                break
+        if removed:
+            for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
+                if not listing.services and not listing.tasks:
+                    break
         if options.volumes:
             wait.until(lambda: not _deletes_volumes(cluster, spec.name))
     if not as_json:

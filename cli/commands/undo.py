@@ -43,10 +43,11 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
             )
     kept = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
     places = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in kept}
-    for node in list_nodes(cluster) if places else ():
-        for pool in node.description.storage.pools:
-            if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
-                output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
+    if places:
+        for node in list_nodes(cluster):
+            for pool in node.description.storage.pools:
+                if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
+                    output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
     if asks_first(options):
         confirm_deleting(operation, volumes, to_trash=len(kept) == len(volumes))
 

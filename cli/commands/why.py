@@ -62,12 +62,13 @@ def _print_left_behind(cluster: Cluster, target: str) -> None:
     """Prints where the old data is for tasks that restarted with an empty anonymous volume."""
     found: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
-        for entry in list_trash(cluster) if target else ():
-            task = entry.volume.partition("@")[0]
-            names = {task, slot_stem(task)}
-            is_meant = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
-            if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
-                found.append(entry)
+        if target:
+            for entry in list_trash(cluster):
+                task = entry.volume.partition("@")[0]
+                names = {task, slot_stem(task)}
+                is_meant = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
+                if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
+                    found.append(entry)
     for entry in reversed(found[:_NAMES_SHOWN_MAX]):
         when = f"The anonymous volume {origin_of(entry)} started anew at {humanize.timestamp(entry.since_unix_ms)}"
         place = f"its data until then are in the trash on {entry.node}"

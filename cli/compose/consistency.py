@@ -148,12 +148,14 @@ def used_parts(root: Node) -> Node:
         used["networks"].update(service.entries("networks"))
         for kind in ("volumes", "configs", "secrets"):
             listed = service.get(kind)
-            for entry in listed.value if listed is not None else ():
-                source = entry.get("source")
-                used[kind].add(str(source.value) if source is not None else "")
+            if listed is not None:
+                for entry in listed.value:
+                    source = entry.get("source")
+                    used[kind].add(str(source.value) if source is not None else "")
         secrets = service.at("build", "secrets")
-        for entry in secrets.value if secrets is not None else ():
-            used["secrets"].add(str(entry.value["source"].value) if "source" in entry.value else "")
+        if secrets is not None:
+            for entry in secrets.value:
+                used["secrets"].add(str(entry.value["source"].value) if "source" in entry.value else "")
         if (variables := service.at("x-fairway", "secret_environment")) is not None:
             for text in _texts(variables):
                 used["secrets"].update(PLACEHOLDER.findall(text) or [text.rpartition("=")[2]])  # also NAME=SECRET

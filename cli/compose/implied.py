@@ -90,15 +90,17 @@ def _implied_dependencies(service: Node) -> dict[str, Node]:
 
     links = service.get("links")
     volumes = service.get("volumes_from")
-    for entry in links.value if links is not None else ():
-        need(str(entry.value).partition(":")[0], entry.place, restart=True)
+    if links is not None:
+        for entry in links.value:
+            need(str(entry.value).partition(":")[0], entry.place, restart=True)
     for key in _NAMESPACES:
         shared = service.get(key)
         if shared is not None and str(shared.value).startswith(_SERVICE):
             need(str(shared.value).removeprefix(_SERVICE), shared.place, restart=True)
-    for entry in volumes.value if volumes is not None else ():
-        if not str(entry.value).startswith(_CONTAINER):
-            need(str(entry.value).partition(":")[0], entry.place, restart=False)
+    if volumes is not None:
+        for entry in volumes.value:
+            if not str(entry.value).startswith(_CONTAINER):
+                need(str(entry.value).partition(":")[0], entry.place, restart=False)
     return found
 
 

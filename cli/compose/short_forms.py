@@ -84,19 +84,20 @@ def mount(reading: Reading, node: Node, path: Path) -> Node | None:
     found: dict[str, Any] = {"type": "bind" if is_bind else "volume", "source": source, "target": target}
     bind: dict[str, Any] = {}
     volume: dict[str, Any] = {}
-    for option in parts[2].split(",") if len(parts) > 2 else ():
-        if option in ("ro", "rw"):
-            found["read_only"] = option == "ro"
-        elif option in _PROPAGATIONS:
-            bind["propagation"] = option
-        elif option in ("z", "Z"):
-            bind["selinux"] = option
-        elif option == "nocopy":
-            volume["nocopy"] = True
-        elif option not in _NO_EFFECT:
-            reading.findings.warn(
-                node.place, path, f"has the option {option!r}, which Compose does not know; it has no effect"
-            )
+    if len(parts) > 2:
+        for option in parts[2].split(","):
+            if option in ("ro", "rw"):
+                found["read_only"] = option == "ro"
+            elif option in _PROPAGATIONS:
+                bind["propagation"] = option
+            elif option in ("z", "Z"):
+                bind["selinux"] = option
+            elif option == "nocopy":
+                volume["nocopy"] = True
+            elif option not in _NO_EFFECT:
+                reading.findings.warn(
+                    node.place, path, f"has the option {option!r}, which Compose does not know; it has no effect"
+                )
     if is_bind:
         bind["create_host_path"] = True
     if bind:

@@ -189,13 +189,16 @@ class _MountResolver:
         """
         mounts = self._app.services[outer.service].container.mounts
         own = [PurePosixPath(other.target) for other in mounts]
-        for path, inner in sorted(self._inner.get(outer.path, {}).items()) if outer.choice is None else ():
-            target = (top := PurePosixPath(mount.target)).joinpath(*path.parts)
-            is_hidden = any(target.is_relative_to(other) and top in other.parents for other in own)
-            if not is_hidden and (inner.path.exists() or not self._is_file(inner)):
-                added = mounts.add(kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only)
-                self._fill(inner, choices[id(inner)], added)
-                yield f"; {path.as_posix()} is volume {added.source}"
+        if outer.choice is None:
+            for path, inner in sorted(self._inner.get(outer.path, {}).items()):
+                target = (top := PurePosixPath(mount.target)).joinpath(*path.parts)
+                is_hidden = any(target.is_relative_to(other) and top in other.parents for other in own)
+                if not is_hidden and (inner.path.exists() or not self._is_file(inner)):
+                    added = mounts.add(
+                        kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only
+                    )
+                    self._fill(inner, choices[id(inner)], added)
+                    yield f"; {path.as_posix()} is volume {added.source}"
 
     def _mount_points(self, outer: LocalMount) -> list[Path]:
         return [path for path, inner in self._inner.get(outer.path, {}).items() if not self._is_file(inner)]

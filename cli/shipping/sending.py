@@ -59,8 +59,9 @@ def ship(
             if volume in known:
                 request.updates.add(volume=volume, tree=packed.tree)
         reply = _check(cluster, operation, request)
-        for digest in reply.missing if not plan_only else ():
-            _send(cluster, operation, settled.uploads[digest], app.name)
+        if not plan_only:
+            for digest in reply.missing:
+                _send(cluster, operation, settled.uploads[digest], app.name)
         return settled.lines, [*settled.warnings, *_warnings(reply), *_left_out(settled)]
 
 

@@ -42,9 +42,10 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
         if limited:
             _check_references(store, access, its)
             check_privileged_changes(store, access.rights, its)
-        for change in its if limited or tenant.isolated else ():
-            for problem in _beyond_grants(tenant, change.before, change.after):
-                raise Refused(problem, Kind.DENIED)
+        if limited or tenant.isolated:
+            for change in its:
+                for problem in _beyond_grants(tenant, change.before, change.after):
+                    raise Refused(problem, Kind.DENIED)
         check_quota(store, tenant, its)
 
 
@@ -103,20 +104,19 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
         found = (written.get(key) or store.get(kind, key) for kind, key in _references(service.spec))
         return [stored for stored in found if stored is not None]
 
-    for service in (
-        service for service in written.values() if isinstance(service, objects.Service) and not service.removing
-    ):
-        tenant = service.meta.tenant
-        for stored in used_by(service):
-            if tenant_of(stored) == tenant and may_use(access, stored):
-                continue
-            if service.app not in known:
-                deployed = store.table(objects.Service).by("app", (tenant, service.app))
-                known[service.app] = {
-                    use_name(used) for service in deployed if not service.removing for used in used_by(service)
-                }
-            if use_name(stored) not in known[service.app]:
-                raise _not_granted(access, service, use_name(stored))
+    for service in written.values():
+        if isinstance(service, objects.Service) and not service.removing:
+            tenant = service.meta.tenant
+            for stored in used_by(service):
+                if tenant_of(stored) == tenant and may_use(access, stored):
+                    continue
+                if service.app not in known:
+                    deployed = store.table(objects.Service).by("app", (tenant, service.app))
+                    known[service.app] = {
+                        use_name(used) for service in deployed if not service.removing for used in used_by(service)
+                    }
+                if use_name(stored) not in known[service.app]:
+                    raise _not_granted(access, service, use_name(stored))
 
 
 def _references(spec: objects.ServiceSpec) -> Iterator[tuple[Any, str]]:

@@ -223,9 +223,10 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
 
 def _check_issuer(store: Store, tenant: str, route: Route, where: str) -> None:
     name = route.tls.issuer
-    for host in route.hosts if name == CLUSTER_ISSUER else ():
-        if problem := route_ca_problem(store, host):
-            raise Refused(f"{where}: {problem}", Kind.NOT_POSSIBLE)
+    if name == CLUSTER_ISSUER:
+        for host in route.hosts:
+            if problem := route_ca_problem(store, host):
+                raise Refused(f"{where}: {problem}", Kind.NOT_POSSIBLE)
     if name in ("", CLUSTER_ISSUER):
         return
     if (own := isolated_tenant(store, tenant)) is not None and name not in own.issuers:

@@ -62,10 +62,11 @@ class _Search:
 
     def _leave_out_classes(self) -> None:
         present = plan_of(self._seed, self._without).classes
-        for name in (name for name in CLASSES if name in present):
-            without = (*self._without, name)
-            left = positions_of(plan_of(self._seed, without, self._only))
-            self._fails(without, left)
+        for name in CLASSES:
+            if name in present:
+                without = (*self._without, name)
+                left = positions_of(plan_of(self._seed, without, self._only))
+                self._fails(without, left)
 
     def _leave_out_faults(self) -> None:
         """Tries to remove halves of the faults, then quarters, and so on down to single ones."""

@@ -45,13 +45,14 @@ class CheckedTable(Table):
         self._by_key = {field.key: field for field in fields}
 
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
-        for key in self._guards if isinstance(value, dict) else ():
-            setting = value.get(key, True)
-            if setting in (None, [], {}) or (isinstance(setting, dict) and None in setting.values()):
-                subkeys = [field.path[1] for field in self.fields if field.key.startswith(f"{key}.")]
-                at[key].refuse(
-                    f"needs {one_of(subkeys)}, with a value" if subkeys else "is empty; leave it out to allow all"
-                )
+        if isinstance(value, dict):
+            for key in self._guards:
+                setting = value.get(key, True)
+                if setting in (None, [], {}) or (isinstance(setting, dict) and None in setting.values()):
+                    subkeys = [field.path[1] for field in self.fields if field.key.startswith(f"{key}.")]
+                    at[key].refuse(
+                        f"needs {one_of(subkeys)}, with a value" if subkeys else "is empty; leave it out to allow all"
+                    )
         super().read(value, message, at)
 
     def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:

@@ -241,10 +241,11 @@ def _check_no_way_around(app: control.AppSpec, at: KeyPath) -> None:
     ]
     guarded = {port for name, _, route in routes if _has_auth(route) for port in _ports_of(app, route, name)}
     for name, index, route in routes:
-        for other, port in sorted(guarded & _ports_of(app, route, name)) if route.HasField("tcp") else ():
-            at[name]["x-fairway"]["http"]["routes"][index]["tcp"].refuse(
-                f"would let clients past the auth of another route to port {port} of {other}"
-            )
+        if route.HasField("tcp"):
+            for other, port in sorted(guarded & _ports_of(app, route, name)):
+                at[name]["x-fairway"]["http"]["routes"][index]["tcp"].refuse(
+                    f"would let clients past the auth of another route to port {port} of {other}"
+                )
 
 
 def _has_auth(route: Route) -> bool:
@@ -268,10 +269,11 @@ def check_routes_together(app: control.AppSpec, at: KeyPath) -> None:
                     place.refuse(problem)
                 elif route.HasField("tls") and sources.setdefault(host, tls_source(route)) != tls_source(route):
                     place["tls"].refuse(f"differs from that of another route for {host}")
-    for name in sorted(app.services) if matches else ():
-        for index, port in enumerate(app.services[name].ports):
-            if (port.protocol, port.published) in INGRESS_PORTS:
-                at[name]["ports"][index].refuse(f"publishes port {port.published}, which the app's routes need")
+    if matches:
+        for name in sorted(app.services):
+            for index, port in enumerate(app.services[name].ports):
+                if (port.protocol, port.published) in INGRESS_PORTS:
+                    at[name]["ports"][index].refuse(f"publishes port {port.published}, which the app's routes need")
 
 
 HTTP = Field(

@@ -39,12 +39,13 @@ def require_loaded(
 def warn_of_differences(apps: Sequence[tuple[str, Cluster, control_pb2.AppSpec]]) -> None:
     """Warns if regions have different images under the same name and architecture."""
     found: dict[tuple[str, str], dict[str, str]] = {}
-    for region, cluster, app in apps if len(apps) > 1 else ():
-        for image in _images_of(app):
-            with named_failures(region):
-                reply = inspect_image(cluster, image, app.name)
-            if reply is not None:
-                found.setdefault((image, reply.image.architecture), {})[region] = reply.image.config_digest
+    if len(apps) > 1:
+        for region, cluster, app in apps:
+            for image in _images_of(app):
+                with named_failures(region):
+                    reply = inspect_image(cluster, image, app.name)
+                if reply is not None:
+                    found.setdefault((image, reply.image.architecture), {})[region] = reply.image.config_digest
     for (image, _), digests in found.items():
         if len(set(digests.values())) > 1:
             places = ", ".join(f"{region} has {digest[:19]}" for region, digest in digests.items())

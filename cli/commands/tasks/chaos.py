@@ -92,8 +92,9 @@ def _follow(options: argparse.Namespace, operation: str, request: RunChaosReques
     check_at_s = 0.0
     with contextlib.closing(replies):
         for reply in replies:
-            for task in reply.tasks[len(report.tasks) :] if options.output != "json" else ():
-                print(f"Hit:      {task.name} on {task.node}", flush=True)
+            if options.output != "json":
+                for task in reply.tasks[len(report.tasks) :]:
+                    print(f"Hit:      {task.name} on {task.node}", flush=True)
             report.CopyFrom(reply)
             due = not report.outcome and report.tasks and time.monotonic() >= check_at_s
             if due or report.outcome == ChaosReport.OUTCOME_PASSED:

@@ -67,9 +67,10 @@ def create(options: argparse.Namespace) -> int:
     more = StandalonePart(storage=storage if storage.ByteSize() else None, backup=policy if policy.target else None)
     more.node = options.node
     standalone.create(options, more)
-    for name in options.names if options.node else ():
-        volume_id = next(volume.meta.id for volume in fetch(cluster, "volume", name).volumes if not volume.app)
-        wait_for_volume(cluster, options, f"create volume {name}", volume_id, _is_settled)
+    if options.node:
+        for name in options.names:
+            volume_id = next(volume.meta.id for volume in fetch(cluster, "volume", name).volumes if not volume.app)
+            wait_for_volume(cluster, options, f"create volume {name}", volume_id, _is_settled)
     return EXIT_OK
 
 

@@ -100,8 +100,9 @@ class Source:
             return
         for child in self._asked.values():
             child._refuse_unread()
-        for key in self.node.value.keys() - self._asked.keys() if self.node.is_mapping else ():
-            self[key].refusal(NO_EQUIVALENT)
+        if self.node.is_mapping:
+            for key in self.node.value.keys() - self._asked.keys():
+                self[key].refusal(NO_EQUIVALENT)
 
 
 class Labels:

@@ -31,10 +31,11 @@ def signing_keys(key_set: Any) -> list[jwk.Key]:
     """Leaves out keys that are malformed, of an unknown type or not for signatures (RFC 7517, section 5)."""
     listed = key_set.get("keys")
     found = []
-    for entry in listed[:KEYS_MAX] if isinstance(listed, list) else ():
-        with contextlib.suppress(*_MALFORMED):
-            if entry["kty"] in ("RSA", "EC", "OKP") and entry.get("use", "sig") == "sig":
-                found.append(jwk.import_key(entry, entry["kty"]))
+    if isinstance(listed, list):
+        for entry in listed[:KEYS_MAX]:
+            with contextlib.suppress(*_MALFORMED):
+                if entry["kty"] in ("RSA", "EC", "OKP") and entry.get("use", "sig") == "sig":
+                    found.append(jwk.import_key(entry, entry["kty"]))
     return found
 
 

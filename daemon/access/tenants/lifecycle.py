@@ -243,13 +243,14 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
         volume.trash.foreign = True
         volume.settings.ClearField("backup")
         volume.settings.ClearField("backup_status")
-    for kind in (kind for kind in KINDS if kind.owner is Owner.TENANT and kind.message is not objects.Volume):
-        found: list[Any] = owned.all(kind.message)
-        for stored in found:
-            for item in (stored, *leases_held_by(store, stored.meta.id)):
-                draft.delete(item)
-        if kind.message is not objects.Tenant:
-            note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
+    for kind in KINDS:
+        if kind.owner is Owner.TENANT and kind.message is not objects.Volume:
+            found: list[Any] = owned.all(kind.message)
+            for stored in found:
+                for item in (stored, *leases_held_by(store, stored.meta.id)):
+                    draft.delete(item)
+            if kind.message is not objects.Tenant:
+                note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
     for certificate in owned.all(Certificate):
         draft.delete(certificate)
     kept = [permission for permission in permissions_of(store) if permission.tenant != name]

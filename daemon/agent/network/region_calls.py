@@ -67,8 +67,9 @@ class RegionCalls:
         for caller, addresses in callers:
             self.boundary.run(caller.service_id, self._add_calls, caller, addresses, exported)
         peers = sorted((item.region for _, item in view.items_of("region")), key=lambda region: region.name)
-        for target in exported if serves_ingress(node) else ():
-            self.boundary.run(target.service_id, self._add_export, target, peers)
+        if serves_ingress(node):
+            for target in exported:
+                self.boundary.run(target.service_id, self._add_export, target, peers)
         self.boundary.end_round()
         triples = frozenset(
             (source, crossing.vip, crossing.port) for crossing in self.crossings for source in crossing.sources
@@ -105,11 +106,12 @@ class RegionCalls:
             if imported.target.vip
         ]
         for target in (imported for imported in exported if imported.export.failover and imported.vip):
-            for port in (port for port in target.export.ports if reach.allows(caller, target, port)):
-                found = [imported for imported in allowed if _is_failover_for(imported, target, port)]
-                self.fallbacks[caller.service_id, target.service_id, port] = found
-                if port != mesh_port(target):  # the mesh has those calls already
-                    self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
+            for port in target.export.ports:
+                if reach.allows(caller, target, port):
+                    found = [imported for imported in allowed if _is_failover_for(imported, target, port)]
+                    self.fallbacks[caller.service_id, target.service_id, port] = found
+                    if port != mesh_port(target):  # the mesh has those calls already
+                        self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
 
     def _for_routes(self, target: Frontend, port: int) -> list[Remote]:
         """Returns failover targets for routes, which call as their service but are exempt from its egress policies."""
@@ -131,8 +133,9 @@ class RegionCalls:
         for peer, port in ((peer, port) for peer in peers for port in target.export.ports):
             if callers := allowed_callers(self._reach.policies, self._reach.networks, value, peer.name, port):
                 self.offers.append(Offer(target, port, peer, callers))
-        for port in target.export.ports if target.export.failover else ():
-            self.fallbacks["", target.service_id, port] = self._for_routes(target, port)
+        if target.export.failover:
+            for port in target.export.ports:
+                self.fallbacks["", target.service_id, port] = self._for_routes(target, port)
 
 
 def _distance(peer: PeerRegion) -> tuple[bool, int, str]:

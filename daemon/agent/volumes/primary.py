@@ -299,12 +299,13 @@ class Primary(Role):
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
             asked[self._growth] = self._grow
-        for snapshot in volume.snapshots if volume.created else ():
-            may_be_read = self.host.pins[self.id] and snapshot.trash.end != Trashed.END_EVICTED
-            if snapshot.discard and not self._sending.busy and not may_be_read:
-                asked[DELETE + snapshot.id] = partial(driver.delete_snapshot, snapshot)
-            elif not snapshot.discard and not snapshot.handle and not (snapshot.HasField("trash") and self._in_use):
-                asked[snapshot.id] = partial(driver.snapshot, snapshot.id)
+        if volume.created:
+            for snapshot in volume.snapshots:
+                may_be_read = self.host.pins[self.id] and snapshot.trash.end != Trashed.END_EVICTED
+                if snapshot.discard and not self._sending.busy and not may_be_read:
+                    asked[DELETE + snapshot.id] = partial(driver.delete_snapshot, snapshot)
+                elif not snapshot.discard and not snapshot.handle and not (snapshot.HasField("trash") and self._in_use):
+                    asked[snapshot.id] = partial(driver.snapshot, snapshot.id)
         if volume.HasField("restore") and not self._in_use:
             asked[volume.restore.id] = partial(roll_back, self)
         if volume.claim.state == Claim.STATE_ACTIVE:

@@ -180,12 +180,13 @@ class HostStates:
 
     def _common_of_task(self, change: Change) -> dict[str, HostItem | None]:
         items = {f"endpoint/{change.id}": self._endpoint(change.id)}
-        for task in (task for task in (change.before, change.after) if isinstance(task, objects.Task)):
-            node = self._store.get(objects.Node, task.node_id)
-            is_away = node is None or node.state == objects.NODE_STATE_DOWN
-            items |= self._of_members(
-                task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
-            )
+        for task in (change.before, change.after):
+            if isinstance(task, objects.Task):
+                node = self._store.get(objects.Node, task.node_id)
+                is_away = node is None or node.state == objects.NODE_STATE_DOWN
+                items |= self._of_members(
+                    task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
+                )
         return items
 
     def _of_members(self, task: objects.Task, may_be_lost: bool) -> dict[str, HostItem | None]:

@@ -65,11 +65,12 @@ def plan(
     planned = _plan_services(draft, nodes, scope)
     apps = set(scope.apps)
     files = set(scope.files)
-    for service_id, service in draft.changed(objects.Service).items() if scope.last else ():
-        stored = store.get(objects.Service, service_id)
-        if stored is not None and stored != service:  # it was deleted or rolled back, or its rollout has ended
-            apps.add((stored.meta.tenant, stored.app))
-            files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
+    if scope.last:
+        for service_id, service in draft.changed(objects.Service).items():
+            stored = store.get(objects.Service, service_id)
+            if stored is not None and stored != service:  # it was deleted or rolled back, or its rollout has ended
+                apps.add((stored.meta.tenant, stored.app))
+                files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
     waiting = Scope(volumes=VolumePlacement(draft, nodes).plan(scope.volumes))
     if scope.last:
         stop_tied_tasks(draft, nodes)

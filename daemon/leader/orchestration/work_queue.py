@@ -236,8 +236,9 @@ class WorkQueue:
             due.volumes.update(volume.meta.id for volume in store.table(Volume).grouped(_hosts_of, node_id))
             for task in store.table(Task).by("node", node_id):
                 due.add_service(task.service_id, (task.slot,))
-        for service in store.table(Service).where(_follows_hosts) if ordinals else ():
-            due.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
+        if ordinals:
+            for service in store.table(Service).where(_follows_hosts):
+                due.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
         return bool(ordinals)
 
     def _touch_by_tenants(self) -> bool:

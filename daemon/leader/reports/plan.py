@@ -91,14 +91,15 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
 
 def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
     """Yields search results for an older build that cannot search for volumes, assuming that the store is right."""
-    for volume in store.table(objects.Volume) if report.address and report.feature_level < DATA_LEVEL else ():
-        if volume.HasField("search"):
-            find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
-            if volume.node_id == node_id and has_held_data(volume):
-                find.kind = VolumeFind.KIND_DATA
-                find.pool = volume.pool
-                find.claim = volume.claim.number
-            yield find
+    if report.address and report.feature_level < DATA_LEVEL:
+        for volume in store.table(objects.Volume):
+            if volume.HasField("search"):
+                find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
+                if volume.node_id == node_id and has_held_data(volume):
+                    find.kind = VolumeFind.KIND_DATA
+                    find.pool = volume.pool
+                    find.claim = volume.claim.number
+                yield find
 
 
 def _note_volumes(draft: Draft, reports: dict[str, list[NodeVolumeReport]], changed: dict[str, objects.Volume]) -> bool:

@@ -123,13 +123,14 @@ class AlertAgent:
         routes: dict[str, list[str]] = {}
         for service, route in self._failing_routes():
             routes.setdefault(service, []).append(route)
-        for _, item in self._subject.view.items_of("frontend") if routes else ():
-            if (failing := routes.get(full_name(item.frontend))) is not None:
-                name = f"{item.frontend.app}/{item.frontend.service}"
-                advice = f"`fairway route logs {name}` and `fairway logs {name}` say more"
-                yield Symptom(
-                    alert=ROUTE_FAILING,
-                    subject_id=item.frontend.service_id,
-                    reason=failing_text([f"{name}/{route}" for route in sorted(failing)]),
-                    advice=advice_in(item.frontend.tenant, advice),
-                )
+        if routes:
+            for _, item in self._subject.view.items_of("frontend"):
+                if (failing := routes.get(full_name(item.frontend))) is not None:
+                    name = f"{item.frontend.app}/{item.frontend.service}"
+                    advice = f"`fairway route logs {name}` and `fairway logs {name}` say more"
+                    yield Symptom(
+                        alert=ROUTE_FAILING,
+                        subject_id=item.frontend.service_id,
+                        reason=failing_text([f"{name}/{route}" for route in sorted(failing)]),
+                        advice=advice_in(item.frontend.tenant, advice),
+                    )

@@ -105,19 +105,20 @@ class LogWatch:
                     reason=f"log lines were rotated away before they were matched against {names}",
                     advice="log less, or raise `max-size` or `max-file` under `logging.options`",
                 )
-            for match in (match for match in watched.matches if match.holds(now_s)):
-                rule = match.rule
-                task = match.task
-                often = f"{rule.count} log lines within {duration_text(int(match.within_s * 1000))} match"
-                message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
-                yield Symptom(
-                    alert=rule.name,
-                    subject_id=service_id,
-                    task_id=task.meta.id,
-                    reason=f"{message} {rule.log_pattern[:200]}",
-                    advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
-                    log_lines=map(sanitize_log_line, match.lines),
-                )
+            for match in watched.matches:
+                if match.holds(now_s):
+                    rule = match.rule
+                    task = match.task
+                    often = f"{rule.count} log lines within {duration_text(int(match.within_s * 1000))} match"
+                    message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
+                    yield Symptom(
+                        alert=rule.name,
+                        subject_id=service_id,
+                        task_id=task.meta.id,
+                        reason=f"{message} {rule.log_pattern[:200]}",
+                        advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
+                        log_lines=map(sanitize_log_line, match.lines),
+                    )
 
     def _rules(self, service_id: str) -> list[AlertRule]:
         return [rule for rule in self._view.alert_rules(service_id) if rule.log_pattern]

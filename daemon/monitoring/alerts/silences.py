@@ -93,13 +93,14 @@ def _matching_scopes(store: Store, target: str, short: bool) -> Iterator[tuple[s
                 subject = "" if kind is objects.App else name_of(stored)
                 description = f"{kind_name_of(stored)} {name_of(stored)} ({stored.meta.id})"
                 yield description, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
-    for alert in store.table(Alert) if short else ():
-        if _has_id(alert, target) or (
-            target == alert.subject and alert.subject_kind in ("cluster", "maintenance", "account")
-        ):
-            name = "" if target == alert.subject else alert.meta.name
-            meta = objects.Meta(tenant=alert.meta.tenant)
-            yield f"alert {alert.meta.id}", Silence(meta=meta, app=alert.app, subject=alert.subject, alert=name)
+    if short:
+        for alert in store.table(Alert):
+            if _has_id(alert, target) or (
+                target == alert.subject and alert.subject_kind in ("cluster", "maintenance", "account")
+            ):
+                name = "" if target == alert.subject else alert.meta.name
+                meta = objects.Meta(tenant=alert.meta.tenant)
+                yield f"alert {alert.meta.id}", Silence(meta=meta, app=alert.app, subject=alert.subject, alert=name)
 
 
 def _check_name(store: Store, name: str, silence: Silence) -> None:

@@ -208,6 +208,7 @@ async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
 
     with trio.move_on_after(MEASURING_S_MAX):
         async with trio.open_nursery() as nursery:
-            for host in (host for host in desired.hosts if host.node_id in voters and host is not desired.local):
-                nursery.start_soon(measure, host.node_id, host.tunnel_address)
+            for host in desired.hosts:
+                if host.node_id in voters and host is not desired.local:
+                    nursery.start_soon(measure, host.node_id, host.tunnel_address)
     return found

@@ -28,9 +28,10 @@ def backend_causes(service: objects.Service, context: HealthContext) -> list[Key
 
 def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
     """Yields the ids of the services that have a route without a valid certificate."""
-    for service in context.store.table(objects.Service).where(has_routes) if context.invalid_certificates else ():
-        if _invalid_hosts(service, context):
-            yield service.meta.id
+    if context.invalid_certificates:
+        for service in context.store.table(objects.Service).where(has_routes):
+            if _invalid_hosts(service, context):
+                yield service.meta.id
 
 
 def route_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:

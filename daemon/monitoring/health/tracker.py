@@ -152,8 +152,9 @@ class HealthTracker:
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
         found: dict[str, list[tuple[str, Symptom]]] = {}
         for node_id, symptoms in sorted(self._reported_symptoms().items()):
-            for symptom in symptoms if node_id in self._store.table(objects.Node) else ():
-                found.setdefault(symptom.subject_id or node_id, []).append((node_id, symptom))
+            if node_id in self._store.table(objects.Node):
+                for symptom in symptoms:
+                    found.setdefault(symptom.subject_id or node_id, []).append((node_id, symptom))
         return found
 
     def _reported_symptoms(self) -> Mapping[str, Sequence[Symptom]]:

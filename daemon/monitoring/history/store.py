@@ -165,11 +165,12 @@ class HistoryStore:
         found: Lines = {}
         truncated = False
         end = min(span.end, choice.until_tick or span.end)
-        for key, line in self._pieces(span, end, choice) if end > span.start else ():
-            if key in found or len(found) < choice.lines_max:
-                add_line(found.setdefault(key, {}), line, span)
-            else:
-                truncated = True
+        if end > span.start:
+            for key, line in self._pieces(span, end, choice):
+                if key in found or len(found) < choice.lines_max:
+                    add_line(found.setdefault(key, {}), line, span)
+                else:
+                    truncated = True
         return found, truncated
 
     def has_any(self, span: Span, choice: LineFilter) -> bool:
@@ -196,13 +197,14 @@ class HistoryStore:
         # Newest first, so that truncation drops the lines that ended long ago.
         for period in sorted((period for period in periods if period.start < until), reverse=True):
             lines = dict(self._stored(period, choice))
-            for key, line in self._open.items() if period == self._period else ():
-                if choice.takes(key):
-                    newer = {m: series for m, series in line.items() if m in choice.metrics or not choice.metrics}
-                    if key in lines:
-                        overlay_line(lines[key], newer, period)
-                    else:
-                        lines[key] = newer
+            if period == self._period:
+                for key, line in self._open.items():
+                    if choice.takes(key):
+                        newer = {m: series for m, series in line.items() if m in choice.metrics or not choice.metrics}
+                        if key in lines:
+                            overlay_line(lines[key], newer, period)
+                        else:
+                            lines[key] = newer
             yield from _cut_lines(lines.items(), span.start, until)
         for period in reversed(self._periods(coarse, span)):
             if ranges := [(a, b) for a, b in rest if max(a, period.start) < min(b, period.end)]:

@@ -55,25 +55,29 @@ class Urls:
         """
         routes = service.spec.http.routes
         secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
-        for route in (route for route in routes if not route.path_pattern):
-            path = (route.exact_path or route.path).removeprefix("/")
-            for host in filter(None, route.hosts or [_bracketed(self._any_address)]):
-                if route.HasField("tcp"):
-                    yield 1, f"tls://{host}:{HTTPS_PORT}"
-                else:
-                    is_secured = host in secured or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
-                    url = f"{'https' if is_secured else 'http'}://{host}{'/' if path else ''}{path}"
-                    yield 0 if forwards(route) else 2, url
+        for route in routes:
+            if not route.path_pattern:
+                path = (route.exact_path or route.path).removeprefix("/")
+                for host in filter(None, route.hosts or [_bracketed(self._any_address)]):
+                    if route.HasField("tcp"):
+                        yield 1, f"tls://{host}:{HTTPS_PORT}"
+                    else:
+                        is_secured = (
+                            host in secured or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
+                        )
+                        url = f"{'https' if is_secured else 'http'}://{host}{'/' if path else ''}{path}"
+                        yield 0 if forwards(route) else 2, url
 
     def _of_ports(self, service: objects.Service) -> Iterator[str]:
         spec = service.spec
-        for port in (port for port in spec.ports if port.published):
-            scheme = port.protocol
-            if scheme == "tcp":
-                scheme = _SCHEME_BY_USUAL_PORT.get(port.target, "http" if port.target == spec.http.port else scheme)
-            number = "" if (scheme, port.published) in _DEFAULT_PORTS else f":{port.published}"
-            if address := self._address_of(service, port):
-                yield f"{scheme}://{_bracketed(address)}{number}"
+        for port in spec.ports:
+            if port.published:
+                scheme = port.protocol
+                if scheme == "tcp":
+                    scheme = _SCHEME_BY_USUAL_PORT.get(port.target, "http" if port.target == spec.http.port else scheme)
+                number = "" if (scheme, port.published) in _DEFAULT_PORTS else f":{port.published}"
+                if address := self._address_of(service, port):
+                    yield f"{scheme}://{_bracketed(address)}{number}"
 
     def _address_of(self, service: objects.Service, port: objects.PortSpec) -> str:
         if port.host_ip not in ("", "0.0.0.0", "::"):  # noqa: S104 - nothing is bound here

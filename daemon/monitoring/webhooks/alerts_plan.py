@@ -120,11 +120,12 @@ def due_messages(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool 
         if _is_needed(store, notice, now_unix_ms):
             groups[group_of(notice.alert)].append((notice, _current_alert(store, notice)))
     explained: dict[str, list[Alert]] = defaultdict(list)
-    for alert in store.table(Alert) if groups else ():
-        if _lacks_notice(store, webhook, alert):  # it gets one in a moment; without it the group may look resolved
-            groups.pop(group_of(alert), None)
-        if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
-            explained[alert.explained_by].append(alert)
+    if groups:
+        for alert in store.table(Alert):
+            if _lacks_notice(store, webhook, alert):  # it gets one in a moment; without it the group may look resolved
+                groups.pop(group_of(alert), None)
+            if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
+                explained[alert.explained_by].append(alert)
     messages = []
     waits_ms = []
     for members in groups.values():

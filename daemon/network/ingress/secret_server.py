@@ -61,8 +61,9 @@ def read_secrets(
     exported = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
     if routed or exported:
         names[INGRESS] = spiffe_id(identity.cluster_id, None)
-    for service in (service for service in exported if routed and service.spec.export.failover):
-        names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
+    for service in exported:
+        if routed and service.spec.export.failover:
+            names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
     reply = ReadProxySecretsReply()
     size_bytes = 0
     for asked in request.secrets[:NAMES_AT_ONCE_MAX]:

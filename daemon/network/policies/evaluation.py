@@ -130,9 +130,10 @@ def _by_address(store: Store, address: str) -> Party:
     for node in store.table(objects.Node):
         if ours in (node.address, node.network.tunnel_address):
             return Party(HOST, node.address, f"host {node.meta.name}")
-    for cluster in store.table(objects.Cluster) if store is not unfiltered(store) else ():
-        if is_in_cidr(ours, cluster.network.host_pool) or is_in_cidr(ours, cluster.network.vip_pool):
-            raise hidden_address(address)
+    if store is not unfiltered(store):
+        for cluster in store.table(objects.Cluster):
+            if is_in_cidr(ours, cluster.network.host_pool) or is_in_cidr(ours, cluster.network.vip_pool):
+                raise hidden_address(address)
     return Party(OUTSIDE, address, address)
 
 

@@ -45,13 +45,16 @@ class VariableCipher:
 
     def seal(self, message: Message, owner: str) -> None:
         """Seals in place all values that are in the clear. Those of different owners cannot be compared."""
-        for holder in holders_in(message) if self._key else ():
-            if holder.environment and not holder.sealed_environment:
-                variables = holder.environment
-                names = sorted(variables)
-                plain = StringList(values=[variables[name] for name in names]).SerializeToString()
-                holder.sealed_environment = seal(self._key, plain, _context_of(names), self._nonce(owner, names, plain))
-                variables.update({name: _READS_LABELS if LABELS in variables[name] else "" for name in names})
+        if self._key:
+            for holder in holders_in(message):
+                if holder.environment and not holder.sealed_environment:
+                    variables = holder.environment
+                    names = sorted(variables)
+                    plain = StringList(values=[variables[name] for name in names]).SerializeToString()
+                    holder.sealed_environment = seal(
+                        self._key, plain, _context_of(names), self._nonce(owner, names, plain)
+                    )
+                    variables.update({name: _READS_LABELS if LABELS in variables[name] else "" for name in names})
 
     def open(self, message: Message) -> None:
         """Opens in place. Values that no key opens stay sealed."""

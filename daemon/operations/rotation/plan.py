@@ -184,10 +184,11 @@ def _plan_operators(draft: Draft, rotation: Rotation, starter: str) -> None:
     key_sha256 = rotation.operator_key_sha256
     if key_sha256 and not (rotation.stolen and draft.store.table(Account).unique("name", starter)):
         plan_admin(draft, RecordAdminRequest(name=starter, public_key_sha256=key_sha256))
-    for account in draft.store.table(Account) if rotation.stolen else ():
-        if account.kind == Account.KIND_OPERATOR:
-            after = draft.edit(account)
-            after.renewed_keys_sha256[:] = [key_sha256] if key_sha256 and account.meta.name == starter else []
+    if rotation.stolen:
+        for account in draft.store.table(Account):
+            if account.kind == Account.KIND_OPERATOR:
+                after = draft.edit(account)
+                after.renewed_keys_sha256[:] = [key_sha256] if key_sha256 and account.meta.name == starter else []
 
 
 def _wrap_for_voters(draft: Draft, cluster_key: bytes) -> None:

@@ -81,13 +81,14 @@ class AppFiles:
         volumes = {
             volume.meta.name for volume in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))
         }
-        for name in sorted(specs) if not dropped else ():
-            has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
-            if has_data and any(file.name in fresh for file in specs[name].container.files):
-                yield (
-                    f"service {name} has data and gets a newly generated secret; if that is the password "
-                    "of its database, change it there too"
-                )
+        if not dropped:
+            for name in sorted(specs):
+                has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
+                if has_data and any(file.name in fresh for file in specs[name].container.files):
+                    yield (
+                        f"service {name} has data and gets a newly generated secret; if that is the password "
+                        "of its database, change it there too"
+                    )
 
     def _version(self, mount: objects.FileMount) -> objects.TaskFile:
         key = (mount.kind, mount.name)

@@ -34,12 +34,13 @@ def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
     ended for good starts too, unless it is a migration that has completed. Raises Refused."""
     app, services = _find(draft, request)
     specs = [service.spec for service in services_of(draft.store, app).values()]
-    for service in (service for service in services if not is_job(service.spec)):
-        for task in draft.tasks_of(service.meta.id):
-            is_over = wanted(task) and ended(task) and not kept(task) and next_restart(task, 0) is None
-            if is_over and not (done_well(task) and is_awaited(service.meta.name, specs)):
-                stop_task(draft, task, "")
-                draft.edit(service).stopped_generation = service.stopped_generation or service.generation
+    for service in services:
+        if not is_job(service.spec):
+            for task in draft.tasks_of(service.meta.id):
+                is_over = wanted(task) and ended(task) and not kept(task) and next_restart(task, 0) is None
+                if is_over and not (done_well(task) and is_awaited(service.meta.name, specs)):
+                    stop_task(draft, task, "")
+                    draft.edit(service).stopped_generation = service.stopped_generation or service.generation
     return sorted({*start_with_dependencies(draft, services), *(service.meta.name for service in services)})
 
 

@@ -29,10 +29,11 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     )
     if names and count > EXPORTS_MAX:
         raise Refused(f"the cluster would have {count} exports; the limit is {EXPORTS_MAX}", Kind.EXHAUSTED)
-    for name in sorted(app.services) if count else ():
-        if _takes_gateway_port(app.services[name]):
-            with with_key_path(("services", name, "ports")):
-                raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
+    if count:
+        for name in sorted(app.services):
+            if _takes_gateway_port(app.services[name]):
+                with with_key_path(("services", name, "ports")):
+                    raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
     if names and any(
         (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes)
     ):

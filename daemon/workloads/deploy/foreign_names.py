@@ -49,9 +49,10 @@ def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
 
 def _of_previews(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
     hosts = {host for spec in app.services.values() for route in spec.http.routes for host in route.hosts}
-    for service in routed_services(store) if hosts else ():
-        other = store.table(objects.App).unique("name", (service.meta.tenant, service.app))
-        if other and other.lifetime_ms and other.meta.tenant == tenant and service.app != app.name:
-            routes = () if service.removing else service.spec.http.routes
-            for host in sorted(hosts.intersection(host for route in routes for host in route.hosts)):
-                yield f"the preview {service.app} also answers for {host}; `fairway rm {service.app}` ends that"
+    if hosts:
+        for service in routed_services(store):
+            other = store.table(objects.App).unique("name", (service.meta.tenant, service.app))
+            if other and other.lifetime_ms and other.meta.tenant == tenant and service.app != app.name:
+                routes = () if service.removing else service.spec.http.routes
+                for host in sorted(hosts.intersection(host for route in routes for host in route.hosts)):
+                    yield f"the preview {service.app} also answers for {host}; `fairway rm {service.app}` ends that"

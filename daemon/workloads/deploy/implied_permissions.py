@@ -136,9 +136,10 @@ def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Itera
         (container.sharing.ipc, HOST_IPC),
         (container.network_of, HOST_NETWORK),
     ):
-        for ask in _reachable(others[owner].container) if owner in others else ():
-            if kind in (None, ask.kind):
-                yield replace(ask, why=f"by joining {owner}")
+        if owner in others:
+            for ask in _reachable(others[owner].container):
+                if kind in (None, ask.kind):
+                    yield replace(ask, why=f"by joining {owner}")
 
 
 def _reachable(container: objects.ContainerSpec) -> list[HostAccess]:

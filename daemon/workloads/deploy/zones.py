@@ -61,11 +61,14 @@ def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
         spec = app.services[name]
         if spec.on_disconnect or spec.zones.counts:
             require_level(store, SITES_LEVEL, "on_disconnect and replicas_per_zone")
-        for volume in named_volumes(spec) if is_kept(spec) else ():
-            stored = volume_of(store, tenant, app.name, spec, volume)
-            declared = app.volumes[volume] if volume in app.volumes and volume not in spec.external_volumes else stored
-            if declared is not None and fails_over(declared.storage):
-                raise Refused(f"service {name}: on_disconnect {why_not_kept(volume)}")
+        if is_kept(spec):
+            for volume in named_volumes(spec):
+                stored = volume_of(store, tenant, app.name, spec, volume)
+                declared = (
+                    app.volumes[volume] if volume in app.volumes and volume not in spec.external_volumes else stored
+                )
+                if declared is not None and fails_over(declared.storage):
+                    raise Refused(f"service {name}: on_disconnect {why_not_kept(volume)}")
 
 
 def zone_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:

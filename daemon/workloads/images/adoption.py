@@ -22,9 +22,10 @@ def adopt_images(draft: Draft, tenant: str) -> None:
     scope = ImageScope(tenant)
     copies: dict[str, objects.Image] = {}
     for service in store.table(objects.Service):
-        for name in image_names(service.spec.container) if tenant_of(service) == tenant else ():
-            if image := find_image(store, (SHARED,), name):
-                copies[image.meta.name] = image
+        if tenant_of(service) == tenant:
+            for name in image_names(service.spec.container):
+                if image := find_image(store, (SHARED,), name):
+                    copies[image.meta.name] = image
     named = {image.manifest_digest for image in copies.values()}
     for digest in sorted({digest for user, digest in images_in_use(store) if user.tenant == tenant} - named):
         if image := image_of_digest(store, (SHARED,), digest):

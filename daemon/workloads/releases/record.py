@@ -59,9 +59,12 @@ def plan_release(
     _store(draft, app, release, services, cipher)
     if release.too_large:
         reply.warnings.append(f"release {release.number} is too large to be kept, so no rollback can return to it")
-    for name in services.keys() - changed if releases else ():
-        if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[name].generation:
-            release.services[name].completed = earlier.completed
+    if releases:
+        for name in services.keys() - changed:
+            if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[
+                name
+            ].generation:
+                release.services[name].completed = earlier.completed
     _delete_oldest(draft, [release, *releases])
 
 

@@ -184,12 +184,13 @@ def _settle_replicas(
 
 
 def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Service | None) -> Iterator[str]:
-    for now in running.spec.http.routes if running is not None else ():
-        for earlier in spec.http.routes:
-            same_requests = (earlier.hosts, earlier.path) == (now.hosts, now.path)
-            if same_requests and protections_of(now) - protections_of(earlier):
-                where = ", ".join(now.hosts) + now.path or "all names"
-                yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
+    if running is not None:
+        for now in running.spec.http.routes:
+            for earlier in spec.http.routes:
+                same_requests = (earlier.hosts, earlier.path) == (now.hosts, now.path)
+                if same_requests and protections_of(now) - protections_of(earlier):
+                    where = ", ".join(now.hosts) + now.path or "all names"
+                    yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
 
 
 def _interruption_warnings(draft: Draft, running: Mapping[str, objects.Service]) -> Iterator[str]:

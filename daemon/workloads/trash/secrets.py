@@ -35,19 +35,20 @@ def stage_secrets(
     tenant = targets[0].meta.tenant
     app = targets[0].app
     staged: dict[str, TaskFile] = {}
-    for file in files if app else ():
-        own_name = file.meta.name.removeprefix(f"{file.app}_")
-        name = file.meta.name if own_name == file.meta.name else f"{app}_{own_name}"
-        present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
-        if name in staged or (present is not None and not (present.generated and present.app == app)):
-            continue
-        fresh = reseal(file, name)
-        if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
-            fresh.app = app
-            fresh.generated = True
-            fresh.outlives_app = file.outlives_app
-            fresh.meta.labels.update(file.meta.labels)
-            staged[name] = fresh
+    if app:
+        for file in files:
+            own_name = file.meta.name.removeprefix(f"{file.app}_")
+            name = file.meta.name if own_name == file.meta.name else f"{app}_{own_name}"
+            present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
+            if name in staged or (present is not None and not (present.generated and present.app == app)):
+                continue
+            fresh = reseal(file, name)
+            if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
+                fresh.app = app
+                fresh.generated = True
+                fresh.outlives_app = file.outlives_app
+                fresh.meta.labels.update(file.meta.labels)
+                staged[name] = fresh
     return [*staged.values()]
 
 

@@ -177,10 +177,11 @@ def _reserved_hosts(
     table = draft.store.table(objects.Volume)
     running = {other.slot for other in draft.tasks_of(task.service_id) if alive(other) and assigned(other)}
     homes: dict[str, set[int]] = {}
-    for slot in range(1, service.spec.replicas + 1) if service is not None else ():
-        stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
-        if stored is not None and stored.node_id in nodes and slot != task.slot:
-            homes.setdefault(stored.node_id, set()).add(slot)
+    if service is not None:
+        for slot in range(1, service.spec.replicas + 1):
+            stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
+            if stored is not None and stored.node_id in nodes and slot != task.slot:
+                homes.setdefault(stored.node_id, set()).add(slot)
     reason = "the data of as many members as one host may have"
     remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
     why = Refusal("reserved", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX)

@@ -94,12 +94,13 @@ class VolumePlacement:
             if node.meta.id != group.node_id:
                 why = next(iter(availability_refusals(node)), None) or self._draft.pools.refusal(node, group.volumes)
                 found[node.meta.id] = why.verb_one if why else _lacks_data(group, node) if failover else ""
-        for candidate in self._candidates(group) if "" in found.values() else ():
-            for node, against in self._scheduler.examine(
-                candidate, [node_id for node_id, why in found.items() if not why]
-            ):
-                if against:
-                    found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
+        if "" in found.values():
+            for candidate in self._candidates(group):
+                for node, against in self._scheduler.examine(
+                    candidate, [node_id for node_id, why in found.items() if not why]
+                ):
+                    if against:
+                        found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
         return found
 
     def runs_on(self, group: Group, node_id: str) -> bool:
@@ -161,8 +162,9 @@ class VolumePlacement:
             waited_for = not stateful and "" in self.refusals(group, failover=False).values()
         empty = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
         if empty and (home is None or (waited_for and (down or (drains and not group.holders)))):
-            for task in group.holders if not volume.created else ():
-                self._draft.edit(task).fenced = True  # it never started: no task does before its volumes exist
+            if not volume.created:
+                for task in group.holders:
+                    self._draft.edit(task).fenced = True  # it never started: no task does before its volumes exist
             claims.unbind(self._draft.edit(volume), self._draft.new_id)
         elif volume.storage.driver != MEMORY:
             seen.update(other.meta.id for other in group.volumes if other.created)

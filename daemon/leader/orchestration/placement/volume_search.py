@@ -100,9 +100,10 @@ def _end(volume: Volume) -> None:
 
 def stop_users(draft: Draft, volume: Volume, why: str) -> None:
     """Replaces the tasks that use the volume on its current host."""
-    for stored in draft.store.table(Task).by("node", volume.node_id) if volume.node_id else ():
-        if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
-            stop_and_replace(draft, task, why)
+    if volume.node_id:
+        for stored in draft.store.table(Task).by("node", volume.node_id):
+            if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
+                stop_and_replace(draft, task, why)
 
 
 def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:

@@ -66,11 +66,12 @@ class _CleanSlotIndex(Generic[R]):
         self._services: dict[str, SlotPartition[R]] = {}
 
     def change(self, identifier: str, before: objects.Task | None, after: objects.Task | None) -> None:
-        for task in (before, after) if self._services else ():
-            if task is not None and (known := self._services.get(task.service_id)) is not None:
-                known.mark_dirty([task.slot])
-                if not known.clean:
-                    del self._services[task.service_id]
+        if self._services:
+            for task in (before, after):
+                if task is not None and (known := self._services.get(task.service_id)) is not None:
+                    known.mark_dirty([task.slot])
+                    if not known.clean:
+                        del self._services[task.service_id]
 
     def of(self, table: Table[objects.Task], service_id: str) -> SlotPartition[R]:
         known = self._services.get(service_id) or SlotPartition(

@@ -79,14 +79,19 @@ def _stop_tied_task(
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Stops the tasks of isolated tenants that have held up a drain for too long, whether by a disruption budget or
     by a replacement that never becomes ready."""
-    for node in _draining_nodes(draft, nodes) if draft.strictness.isolated else ():
-        began = [
-            cordon.since_unix_ms for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING
-        ]
-        if not any(began):
-            continue
-        for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
-            draft.isolate(stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, began)))
+    if draft.strictness.isolated:
+        for node in _draining_nodes(draft, nodes):
+            began = [
+                cordon.since_unix_ms
+                for cordon in cordons_of(node)
+                if cordon.availability == objects.AVAILABILITY_DRAINING
+            ]
+            if not any(began):
+                continue
+            for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
+                draft.isolate(
+                    stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, began))
+                )
 
 
 def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_ms: int) -> None:

@@ -95,8 +95,9 @@ def _remove_app(draft: Draft, app: objects.App, used: Callable[[], Collection[st
         return False
     for release in draft.store.table(Release).by("app", key):
         draft.delete(release)
-    for image in draft.store.table(objects.Image).grouped(_app_of_image, key) if app.lifetime_ms else ():
-        draft.delete(image)
+    if app.lifetime_ms:
+        for image in draft.store.table(objects.Image).grouped(_app_of_image, key):
+            draft.delete(image)
     draft.delete(app)
     return True
 
@@ -153,13 +154,14 @@ def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
             unnamed.pop(name, None)
         if not unnamed:
             break
-    for network in unnamed.values() if has_services else ():
-        tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
-        now = (draft.get(objects.Task, task.meta.id) for task in tasks)
-        if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
-            stays = True
-        else:
-            _remove_network(draft, network)
+    if has_services:
+        for network in unnamed.values():
+            tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
+            now = (draft.get(objects.Task, task.meta.id) for task in tasks)
+            if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
+                stays = True
+            else:
+                _remove_network(draft, network)
     return stays
 
 

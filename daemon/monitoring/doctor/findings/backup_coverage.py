@@ -61,17 +61,18 @@ def _without_schedule(
     target = targets[0].meta.name if len(targets) == 1 else "TARGET"
     first = "" if targets else "create a target (`fairway backup target create --help`), and "
     in_files: dict[App, dict[str, None]] = defaultdict(dict)
-    for volume in (volume for volume in volumes if not volume.backup.cron):
-        app = (tenant_of(volume), volume.app)
-        message = f"no scheduled backup has volume {name_in_cluster(volume)}"
-        if DriverCapability.FILES not in capabilities(volume.storage):
-            yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
-        elif key := key_in_file(volume, by_app.get(app, ())):
-            in_files[app][key] = None
-        else:
-            options = f"--to {volume.backup.target or target} --schedule {SCHEDULE}"
-            advice = f"{first}run `fairway volume backup {full_name(volume)} {options}`"
-            yield shown_note(CHECK, message, advice_on(volume, advice))
+    for volume in volumes:
+        if not volume.backup.cron:
+            app = (tenant_of(volume), volume.app)
+            message = f"no scheduled backup has volume {name_in_cluster(volume)}"
+            if DriverCapability.FILES not in capabilities(volume.storage):
+                yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
+            elif key := key_in_file(volume, by_app.get(app, ())):
+                in_files[app][key] = None
+            else:
+                options = f"--to {volume.backup.target or target} --schedule {SCHEDULE}"
+                advice = f"{first}run `fairway volume backup {full_name(volume)} {options}`"
+                yield shown_note(CHECK, message, advice_on(volume, advice))
     for (tenant, name), keys in in_files.items():
         names = in_tenant(", ".join(f"{name}/{key}" for key in keys), tenant)
         entry = f"{next(iter(keys))}: {{x-fairway: {{backup: {{to: {target}, schedule: {SCHEDULE}}}}}}}"
@@ -114,22 +115,25 @@ def _live_copies(
     for volume in filter(_is_copied_live, volumes):
         app = tenant_of(volume), volume.app
         live[volume.meta.id] = live[*app, key_in_file(volume, by_app.get(app, ()))] = volume
-    for service in services if live else ():
-        spec = service.spec
-        if has_dump(spec.backup) or not is_database(spec.container.image):
-            continue
-        written = (mount for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME and not mount.read_only)
-        keys = (
-            spec.external_volumes.get(mount.source) or (tenant_of(service), service.app, mount.source)
-            for mount in written
-        )
-        if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
-            message = (
-                f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "
-                "whose files may not fit together"
+    if live:
+        for service in services:
+            spec = service.spec
+            if has_dump(spec.backup) or not is_database(spec.container.image):
+                continue
+            written = (
+                mount for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME and not mount.read_only
             )
-            backup = recipe_for(spec.container.image) or "{dump: COMMAND, load: COMMAND}"
-            yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {backup}}}`")
+            keys = (
+                spec.external_volumes.get(mount.source) or (tenant_of(service), service.app, mount.source)
+                for mount in written
+            )
+            if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
+                message = (
+                    f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "
+                    "whose files may not fit together"
+                )
+                backup = recipe_for(spec.container.image) or "{dump: COMMAND, load: COMMAND}"
+                yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {backup}}}`")
 
 
 def _is_copied_live(volume: Volume) -> bool:

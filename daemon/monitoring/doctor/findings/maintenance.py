@@ -15,8 +15,9 @@ def stuck_maintenance(run: Maintenance, now_unix_ms: int) -> Finding | None:
     advice = f"see `fairway maintenance show {name}`; then resume, skip the host, or abort"
     if run.state == Maintenance.STATE_PAUSED and not run.paused_by_operator:
         return warning("maintenance", f"maintenance {name} has stopped: {run.message}", advice)
-    for host in run.hosts if run.state == Maintenance.STATE_RUNNING else ():
-        blocked = 0 < host.blocked_since_unix_ms < now_unix_ms - BLOCKED_MS_MAX
-        if blocked and host.state == MaintenanceHost.STATE_RUNNING:
-            return warning("maintenance", f"maintenance {name} is blocked at {host.name}: {host.message}", advice)
+    if run.state == Maintenance.STATE_RUNNING:
+        for host in run.hosts:
+            blocked = 0 < host.blocked_since_unix_ms < now_unix_ms - BLOCKED_MS_MAX
+            if blocked and host.state == MaintenanceHost.STATE_RUNNING:
+                return warning("maintenance", f"maintenance {name} is blocked at {host.name}: {host.message}", advice)
     return None

@@ -77,7 +77,8 @@ class PendingUpdates:
         """
         found: dict[str, tuple[int, str]] = {}
         for run in self._store.table(Maintenance):
-            for host in run.hosts if run.spec.patch else ():
-                if host.ended_unix_ms and (step_of(host) == CONFIRM or host.failure):
-                    found[host.node_id] = max(found.get(host.node_id, (0, "")), (host.ended_unix_ms, run.meta.name))
+            if run.spec.patch:
+                for host in run.hosts:
+                    if host.ended_unix_ms and (step_of(host) == CONFIRM or host.failure):
+                        found[host.node_id] = max(found.get(host.node_id, (0, "")), (host.ended_unix_ms, run.meta.name))
         return found

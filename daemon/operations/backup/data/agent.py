@@ -95,13 +95,14 @@ class BackupAgent:
 
     def changed(self) -> None:
         """Cancels the runs that the new view rules out. A backup must not delay a move, for which tasks are stopped."""
-        for run in (run for run in self._runs.values() if not run.ended.is_set()):
-            volume = self.host.view.volume(run.job.volume_id)
-            if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
-                run.why_stopped = "the volume is being moved, converted or removed"
-                run.scope.cancel()
-            elif run.known and (volume or Volume()).backup_status.run.id != run.job.run.id:
-                run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
+        for run in self._runs.values():
+            if not run.ended.is_set():
+                volume = self.host.view.volume(run.job.volume_id)
+                if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
+                    run.why_stopped = "the volume is being moved, converted or removed"
+                    run.scope.cancel()
+                elif run.known and (volume or Volume()).backup_status.run.id != run.job.run.id:
+                    run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
 
     async def run(self) -> None:
         """Executes queued runs until cancelled."""

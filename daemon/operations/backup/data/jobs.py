@@ -153,9 +153,11 @@ def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, resta
 def ended_staged_task(store: Store, volume: Volume) -> Task | None:
     """Returns a task that has ended by itself on the data of a staged restore, if any."""
     run = volume.backup_status.run
-    for service, hooks in hooks_of(store, volume) if run.restarts else ():
-        for task in store.table(Task).by("service", service.meta.id) if hooks.HasField("load") or not run.load else ():
-            by_itself = ended(task) and not task.interrupted
-            if by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
-                return task
+    if run.restarts:
+        for service, hooks in hooks_of(store, volume):
+            if hooks.HasField("load") or not run.load:
+                for task in store.table(Task).by("service", service.meta.id):
+                    by_itself = ended(task) and not task.interrupted
+                    if by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
+                        return task
     return None

@@ -187,9 +187,10 @@ def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: Rest
         )
     if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
-    for service, hooks in hooks_of(draft.store, volume) if run.load else ():
-        if hooks.HasField("load") and (service.stopped or not (service.spec.replicas or is_global(service.spec))):
-            yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
+    if run.load:
+        for service, hooks in hooks_of(draft.store, volume):
+            if hooks.HasField("load") and (service.stopped or not (service.spec.replicas or is_global(service.spec))):
+                yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
 
 
 def _scale_advice(service: Service, volume: Volume) -> str:

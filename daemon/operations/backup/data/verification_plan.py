@@ -16,9 +16,10 @@ SOON_MS = 60_000  # after a change that may fix the failures; one recheck then c
 
 
 def plan_schedules(draft: Draft) -> None:
-    for target in draft.store.table(BackupTarget) if feature_level_of(draft.store) >= RECOVERY_LEVEL else ():
-        if not target.verification.due_unix_ms:
-            draft.edit(target).verification.due_unix_ms = draft.now_unix_ms + INTERVAL_MS
+    if feature_level_of(draft.store) >= RECOVERY_LEVEL:
+        for target in draft.store.table(BackupTarget):
+            if not target.verification.due_unix_ms:
+                draft.edit(target).verification.due_unix_ms = draft.now_unix_ms + INTERVAL_MS
 
 
 def is_due(target: BackupTarget, now_unix_ms: int) -> bool:
