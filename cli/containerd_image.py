@@ -16,7 +16,7 @@ from typing import Any
 import grpc
 
 from cli.failure import CommandFailed
-from cli.image_names import whole_names
+from cli.image_names import full_names
 from cli.system import user_id
 from cli.transport.interrupts import close_channel, interruptible
 from proto import containerd_pb2 as api
@@ -95,7 +95,7 @@ class ContainerdImage:
             reply = method(api.ListImagesRequest(), metadata=self._metadata, timeout=CALL_SECONDS_MAX)
         except grpc.RpcError as error:
             raise self._failure(error) from error
-        names = whole_names(text)
+        names = full_names(text)
         for image in reply.images:
             if image.name in names:
                 found: api.Image = image

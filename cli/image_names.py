@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-def whole_names(text: str) -> frozenset[str]:
+def full_names(text: str) -> frozenset[str]:
     """Returns the full image names that `text` may refer to."""
     text = with_tag(text)
     return frozenset({text, f"docker.io/{text}", f"docker.io/library/{text}"})

@@ -9,7 +9,7 @@ from cli.printing import output
 from proto import control_pb2
 
 
-def report_crossings(cluster: Cluster, operation: str, boundary: Boundary) -> None:
+def report_outside_reads(cluster: Cluster, operation: str, boundary: Boundary) -> None:
     """Reports reads outside the project since the last call. Call it before sending the data. Raises CommandFailed."""
     lines = list(dict.fromkeys(boundary.crossings))
     boundary.crossings.clear()

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from net.addresses import ipv6_of, site_interface, tunnel_interface
-from net.conntrack.challenges import End, send_challenges
+from net.conntrack.challenges import ConnectionEnd, send_challenges
 from net.conntrack.connections import Connections
 from net.conntrack.policy import cut_forbidden
 from net.conntrack.untranslated import forget_untranslated, publishes_datagrams
@@ -55,7 +55,7 @@ class Kernel:
         self._generation = -1  # of nftables after our last transaction; -1: compare with the kernel first
         self._overlay_known = False
         self.host_ports = HostPorts()
-        self.challenged: list[End] = []  # by the last `apply`
+        self.challenged: list[ConnectionEnd] = []  # by the last `apply`
 
     def _can_log(self, tunnel: str) -> bool:
         """Returns whether the kernel supports packet sampling. One that does not must still get the other chains."""

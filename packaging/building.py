@@ -33,7 +33,7 @@ def wheel_of(project: Path, folder: Path) -> Path:
     return next(folder.glob("*.whl"))
 
 
-def whole_wheel(work: Path) -> Path:
+def build_full_wheel(work: Path) -> Path:
     """Builds the full wheel from a copy of the source, because setuptools writes into the tree that it builds."""
     report_step("building the wheel of Fairway")
     hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, report_step, settings, wheel_of, whole_wheel
+from building import SOURCE, build_full_wheel, report_step, settings, wheel_of
 
 PACKAGE = "fairway_client"
 FOLDERS = ("cli", "spec", "proto", "web", "docs")
@@ -27,7 +27,7 @@ def main() -> None:
     output = parser.parse_args().output
     try:
         with tempfile.TemporaryDirectory(prefix="fairway-client-") as work:
-            wheel = build_wheel(Path(work, "client"), whole_wheel(Path(work)))
+            wheel = build_wheel(Path(work, "client"), build_full_wheel(Path(work)))
             output.mkdir(parents=True, exist_ok=True)
             sys.stdout.write(f"{shutil.copy(wheel, output)}\n")
     except (OSError, subprocess.SubprocessError) as error:

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, digest, report_step, whole_wheel
+from building import SOURCE, build_full_wheel, digest, report_step
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -29,7 +29,7 @@ def main() -> None:
     try:
         arguments.output.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="fairway-package-") as work:
-            package = build(Path(work), whole_wheel(Path(work)), arguments.output)
+            package = build(Path(work), build_full_wheel(Path(work)), arguments.output)
         sign(package, arguments.sign)
     except (OSError, ValueError, subprocess.SubprocessError) as error:
         sys.exit(f"./run package: {error}")

@@ -15,7 +15,7 @@ import apt_repository
 import client
 import deb
 import libraries
-from building import digest, report_step, settings, whole_wheel
+from building import build_full_wheel, digest, report_step, settings
 
 KEY_DEFAULT = "~/.config/fairway-release/key.asc"
 
@@ -48,7 +48,7 @@ def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Sig
     output: Path = arguments.output
     output.mkdir(parents=True, exist_ok=True)
     version = settings()["metadata"]["version"]
-    whole = whole_wheel(work)
+    whole = build_full_wheel(work)
     package = deb.build(work, whole, output)
     wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
     for artifact in (package, wheels[0]):

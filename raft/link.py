@@ -45,7 +45,7 @@ class TlsSource(Protocol):
         ...
 
 
-class Line:
+class TlsConnection:
     """Wraps an established TLS connection in one trio loop. Methods raise OSError if it breaks."""
 
     def __init__(self, connection: ssl.SSLSocket) -> None:
@@ -126,7 +126,7 @@ class Line:
 
 async def tls_handshake(
     plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool
-) -> Line:
+) -> TlsConnection:
     """Takes over a TCP connection and performs the TLS handshake. The caller sets the timeout.
 
     On failure, closes the connection and raises OSError, which includes ssl.SSLError.
@@ -140,7 +140,7 @@ async def tls_handshake(
         raw.close()
         _close_unfinished(error)
         raise
-    line = Line(connection)
+    line = TlsConnection(connection)
     try:
         while True:
             try:
@@ -216,7 +216,7 @@ class Frames:
 
 
 @contextlib.contextmanager
-def closing(line: Line) -> Iterator[Line]:
+def closing(line: TlsConnection) -> Iterator[TlsConnection]:
     """Closes the socket on exit, without a TLS shutdown."""
     try:
         yield line

@@ -91,7 +91,7 @@ def keep_copy(state_folder: Path, into: Path) -> None:
     durable.sync(into.parent)
 
 
-def begin_anew(state_folder: Path, me: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:
+def start_new_log(state_folder: Path, me: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:
     """Atomically makes `store` the base of a new log whose only voter is `me`.
 
     `last_index` and `term` are the highest known values of the old log. No member may be running in `state_folder`.

@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 
 from raft.database import open_database
-from raft.link import Line, TlsSource, tls_handshake
+from raft.link import TlsConnection, TlsSource, tls_handshake
 from raft.readiness import Readiness, Waker
 from raft.reserve import Reserve
 from raft.settings import RaftSettings
@@ -43,7 +43,9 @@ class System:
     async def connect(self, address: str, port: int) -> trio.SocketStream:
         return await trio.open_tcp_stream(address, port)
 
-    async def secure(self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool) -> Line:
+    async def secure(
+        self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool
+    ) -> TlsConnection:
         """Performs the TLS handshake; see `link.secured`."""
         context = tls.server_context() if server_side else tls.client_context()
         return await tls_handshake(plain, context, settings, server_side)

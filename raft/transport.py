@@ -20,7 +20,7 @@ import trio
 from proto.process import clock
 from proto.process.backoff import Backoff
 from raft.codec import decode, decode_hello, encode, encode_hello, framed
-from raft.link import Frames, Line, TlsSource, closing
+from raft.link import Frames, TlsConnection, TlsSource, closing
 from raft.messages import Message
 from raft.readiness import Readiness
 from raft.refusals import Newcomers, Refusals
@@ -36,7 +36,7 @@ class _OutgoingConnection:
     """Tracks the outgoing connection to one member. `line` is set while it is up."""
 
     def __init__(self) -> None:
-        self.line: Line | None = None
+        self.line: TlsConnection | None = None
         self.stuck = trio.Event()  # the kernel's buffer is full, so a task must send the rest
         self.used_at = clock.monotonic_s()
         self.scope = trio.CancelScope()
@@ -230,7 +230,7 @@ class Transport:
             if self._ways.get(member) is way:
                 del self._ways[member]
 
-    async def _dial(self, peer: Peer) -> Line:
+    async def _dial(self, peer: Peer) -> TlsConnection:
         """Connects to a peer. Raises one of NOT_REACHED, such as ValueError if another member answers there."""
         with trio.fail_after(self._settings.connect_ms_max / 1000):
             plain = await self._system.connect(self._settings.address_of(peer.node_id, peer.address), peer.port)
@@ -248,7 +248,7 @@ class Transport:
         idle = clock.monotonic_s() - way.used_at
         return member in self._voting or idle < self._settings.dial_idle_ms_max / 1000
 
-    async def _use_way(self, member: str, way: _OutgoingConnection, line: Line) -> None:
+    async def _use_way(self, member: str, way: _OutgoingConnection, line: TlsConnection) -> None:
         hello = encode_hello(self._settings.port, self._settings.advertise_address)
         line.queue(framed(hello))
         await self._drain(line)
@@ -259,7 +259,7 @@ class Transport:
                 await self._send_rests(member, way, line)
             nursery.cancel_scope.cancel()
 
-    async def _send_rests(self, member: str, way: _OutgoingConnection, line: Line) -> None:
+    async def _send_rests(self, member: str, way: _OutgoingConnection, line: TlsConnection) -> None:
         """Sends what the kernel did not take at once, until the connection breaks or nobody wants it any more."""
         while self._is_wanted(member, way):
             way.stuck = trio.Event()
@@ -268,17 +268,17 @@ class Transport:
             with trio.move_on_after(idle_max):
                 await way.stuck.wait()
 
-    async def _drain(self, line: Line) -> None:
+    async def _drain(self, line: TlsConnection) -> None:
         # Giving up in the middle of a frame is fatal for the connection, so this ends it.
         with trio.fail_after(self._settings.connection_silence_ms_max / 1000):
             await line.drain()
 
-    async def _until_closed(self, line: Line, scope: trio.CancelScope) -> None:
+    async def _until_closed(self, line: TlsConnection, scope: trio.CancelScope) -> None:
         with contextlib.suppress(*NOT_REACHED):
             await line.receive()
         scope.cancel()
 
-    def _set_line(self, member: str, way: _OutgoingConnection, line: Line | None) -> None:
+    def _set_line(self, member: str, way: _OutgoingConnection, line: TlsConnection | None) -> None:
         """Sets the connection. Every new one is reported, because the previous one lost its messages in flight."""
         was_up = way.up
         way.up = line is not None
@@ -313,7 +313,7 @@ class Transport:
         finally:
             self._inbound_count -= 1
 
-    async def _accept_handshake(self, plain: trio.SocketStream, address: str) -> Line | None:
+    async def _accept_handshake(self, plain: trio.SocketStream, address: str) -> TlsConnection | None:
         """Performs the server's handshake. Returns None if it fails."""
         try:
             with trio.fail_after(self._settings.connect_ms_max / 1000):
@@ -331,7 +331,7 @@ class Transport:
     def _note_refusal(self, who: str, why: str) -> None:
         self._refusals.note(who, why, clock.monotonic_s())
 
-    async def _inbound_connection(self, line: Line, address: str) -> None:
+    async def _inbound_connection(self, line: TlsConnection, address: str) -> None:
         member = self._tls.peer_node_id(line.certificate_der())
         if not self._is_known(member):
             self._note_refusal(f"{member} at {address}", "it has no part in this cluster's consensus, or was removed")
@@ -354,7 +354,7 @@ class Transport:
         known = self._told.keys() | self._voting.keys()
         return member != self._settings.node_id and (not known or member in known)
 
-    async def _read(self, member: str, line: Line, scope: trio.CancelScope) -> None:
+    async def _read(self, member: str, line: TlsConnection, scope: trio.CancelScope) -> None:
         greeted = ended = False
         frames = Frames(self._settings.frame_bytes_max)
 
@@ -380,7 +380,7 @@ class Transport:
                 await self._room.park()
             await self._readiness.serve(line.fileno(), read)
 
-    def _take_hello(self, member: str, content: bytes, line: Line) -> None:
+    def _take_hello(self, member: str, content: bytes, line: TlsConnection) -> None:
         """Adopts the address that a peer announces, because the log can record a new one only with a quorum."""
         port, address = decode_hello(content)
         greeted = self._greeted[member] = Peer(member, address or line.address(), port)

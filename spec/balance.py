@@ -198,25 +198,25 @@ def _check_ports(value: Any, at: KeyPath) -> None:
             at[index].refuse(f"{port.first}-{last} is not a range within 1 to 65535")
 
 
-def _rules_kind(word: str) -> Custom:
-    """Returns the kind for a list of policy rules. `word` is "from" for ingress and "to" for egress."""
-    other = "to" if word == "from" else "from"
+def _rules_kind(peers_key: str) -> Custom:
+    """Returns the kind for a list of policy rules. `peers_key` is "from" for ingress and "to" for egress."""
+    other = "to" if peers_key == "from" else "from"
 
     def fill(value: Any, policy: Any, at: KeyPath) -> None:
-        rules = policy.ingress if word == "from" else policy.egress
+        rules = policy.ingress if peers_key == "from" else policy.egress
         rules.SetInParent()
         for place, entry in elements(value, at):
             rule = rules.rules.add()
             settings = entry if isinstance(entry, dict) else {}
             if settings is not entry:
-                place.refuse(f"must have {word} or ports; write {{}} to allow everything")
-            for key in settings.keys() - {word, "ports"}:
-                hint = f" ({'ingress' if word == 'from' else 'egress'} has {word})" if key == other else ""
+                place.refuse(f"must have {peers_key} or ports; write {{}} to allow everything")
+            for key in settings.keys() - {peers_key, "ports"}:
+                hint = f" ({'ingress' if peers_key == 'from' else 'egress'} has {peers_key})" if key == other else ""
                 place[key].refuse(f"is not supported by Fairway{hint}")
-            if word in settings:
-                peers = list(elements(settings[word], place[word]))
+            if peers_key in settings:
+                peers = list(elements(settings[peers_key], place[peers_key]))
                 if not peers:
-                    place[word].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
+                    place[peers_key].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
                 for peer_at, peer in peers:
                     _peer(peer, rule.peers.add(), peer_at)
             if "ports" in settings:
@@ -228,10 +228,10 @@ def _rules_kind(word: str) -> Custom:
             return
         for index, rule in enumerate(value.rules):
             if len(rule.peers) > PEERS_MAX:
-                at[index][word].refuse(f"has {len(rule.peers)} peers; the limit is {PEERS_MAX}")
+                at[index][peers_key].refuse(f"has {len(rule.peers)} peers; the limit is {PEERS_MAX}")
                 continue
             for number, peer in enumerate(rule.peers):
-                _check_peer(peer, at[index][word][number])
+                _check_peer(peer, at[index][peers_key][number])
             _check_ports(rule.ports, at[index]["ports"])
 
     schema: Schema = {
@@ -239,7 +239,7 @@ def _rules_kind(word: str) -> Custom:
         "items": {
             "type": "object",
             "properties": {
-                word: {"type": "array", "items": {"type": "object"}},
+                peers_key: {"type": "array", "items": {"type": "object"}},
                 "ports": {"type": ["array", "string", "integer"]},
             },
             "additionalProperties": False,

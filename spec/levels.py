@@ -39,13 +39,13 @@ _FIELDS: dict[str, tuple[int, int]] = {
 }
 
 
-def says_compose(spec: objects.ServiceSpec) -> bool:
+def needs_compose_level(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service sets a field that needs COMPOSE_LEVEL."""
     parts: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
     return any(_sets_field_in_range(part) for part in parts)
 
 
-def says_storage(spec: objects.ServiceSpec) -> bool:
+def needs_storage_level(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service mounts a file system that needs STORAGE_LEVEL."""
     return any(mount.file_system in STORAGE_LEVEL_FILE_SYSTEMS for mount in spec.container.mounts)
 
@@ -79,8 +79,8 @@ def has_new_keys(message: Message) -> bool:
 _OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ...] = (
     (WORKLOADS_LEVEL, "secrets and configs", lambda spec: spec.container.files),
     (COMPOSE_LEVEL, "routes and the mesh", lambda spec: spec.HasField("http")),
-    (COMPOSE_LEVEL, "the Compose keys that are new in 0.3", says_compose),
-    (STORAGE_LEVEL, "mounts of SMB 3, Ceph and GlusterFS", says_storage),
+    (COMPOSE_LEVEL, "the Compose keys that are new in 0.3", needs_compose_level),
+    (STORAGE_LEVEL, "mounts of SMB 3, Ceph and GlusterFS", needs_storage_level),
     (DATA_LEVEL, "unordered restarts", lambda spec: spec.stateful.unordered_restarts),
     (DATA_LEVEL, "templates in host names", has_hostname_template),
     (MONITORING_LEVEL, "the keys of x-fairway.http that are new in 0.6", lambda spec: has_new_keys(spec.http)),

@@ -43,7 +43,7 @@ DEPENDENCIES = {
     "service_healthy": objects.Dependency.CONDITION_HEALTHY,
     "service_completed_successfully": objects.Dependency.CONDITION_COMPLETED,
 }
-FOLLOWING = (objects.SERVICE_KIND_GLOBAL, objects.SERVICE_KIND_GLOBAL_JOB)
+GLOBAL_KINDS = (objects.SERVICE_KIND_GLOBAL, objects.SERVICE_KIND_GLOBAL_JOB)
 
 
 class _Constraint(Text):
@@ -140,7 +140,7 @@ def _check_affinities(context: Any, at: KeyPath) -> None:
 def _check_per_host(context: Any, at: KeyPath) -> None:
     """Rejects spreading, packing and per-host limits for global services, which run one task on each host."""
     placement = context.spec.placement
-    if context.spec.kind in FOLLOWING and (placement.spread_over or placement.per_node_max or placement.pack):
+    if context.spec.kind in GLOBAL_KINDS and (placement.spread_over or placement.per_node_max or placement.pack):
         at.refuse("has no effect with a global mode, which runs one task on each host")
 
 
@@ -202,7 +202,7 @@ def _check_group(context: Any, at: KeyPath) -> None:
     for name in sorted(members):
         if members[name].precedence.priority != spec.precedence.priority:
             at.refuse(f"must have the same priority for all services, but {name} has another")
-    count = sum(member.replicas for member in members.values() if member.kind not in FOLLOWING)
+    count = sum(member.replicas for member in members.values() if member.kind not in GLOBAL_KINDS)
     if count > GROUP_TASKS_MAX:
         at.refuse(f"has {count} tasks; the limit is {GROUP_TASKS_MAX}")
 

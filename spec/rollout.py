@@ -7,7 +7,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from spec import formatting
 from spec.kinds import Choice, Custom, Duration, Flag, Integer, Pairs, Scaled, Schema, Text, text_of
-from spec.placement import FOLLOWING
+from spec.placement import GLOBAL_KINDS
 from spec.problems import KeyPath
 from spec.table import Field, Part, Parts, Table
 from spec.values import decimal
@@ -259,7 +259,7 @@ def _check_rollout(context: Any, at: KeyPath) -> None:
         at.refuse(f"{both}, and a port of mode host does not allow that")
     if spec.update.order == objects.UPDATE_ORDER_STOP_FIRST:
         at.refuse(f"{both}, so deploy.update_config.order cannot be stop-first")
-    if spec.kind in FOLLOWING or spec.HasField("stateful"):
+    if spec.kind in GLOBAL_KINDS or spec.HasField("stateful"):
         at.refuse("is blue-green, which is for replicated services")
 
 

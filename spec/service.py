@@ -23,7 +23,7 @@ from spec.lifecycle import LIFECYCLE
 from spec.logging import LOGS
 from spec.metrics import METRICS
 from spec.network import NETWORK
-from spec.placement import FOLLOWING, PLACEMENT, RESTART_DELAY_MS
+from spec.placement import GLOBAL_KINDS, PLACEMENT, RESTART_DELAY_MS
 from spec.problems import KeyPath
 from spec.resources import RESOURCES
 from spec.rollout import ROLLOUT
@@ -146,7 +146,7 @@ def check_service(context: ServiceContext, at: KeyPath) -> None:
 
 def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath) -> None:
     """Clears a global service's replica count. A count in a file is rejected; one in an API message is ignored."""
-    if spec.kind not in FOLLOWING:
+    if spec.kind not in GLOBAL_KINDS:
         return
     spec.replicas = 0
     for given, place in ((said.get("scale"), at["scale"]), (deploy.get("replicas"), at["deploy"]["replicas"])):

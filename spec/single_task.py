@@ -8,7 +8,7 @@ from typing import Any
 
 from spec.kinds import Custom, Text, elements, set_changes, text_of
 from spec.network import DNS_NAME, address_of
-from spec.placement import FOLLOWING
+from spec.placement import GLOBAL_KINDS
 from spec.problems import KeyPath
 from spec.table import Field
 
@@ -18,7 +18,7 @@ LINKS_MAX = 64
 
 def tasks_max(spec: Any) -> int:
     """Returns the most tasks that a service can have, allowing for autoscaling. A global service counts as one."""
-    if spec.kind in FOLLOWING:
+    if spec.kind in GLOBAL_KINDS:
         return 1
     return max(spec.replicas, spec.autoscale.replicas_max if spec.HasField("autoscale") else 0)
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from spec.placement import FOLLOWING
+from spec.placement import GLOBAL_KINDS
 from spec.problems import KeyPath
 from spec.templates import LABELS, Budget, Subject, TemplateError, fill, placeholders_in
 
@@ -70,7 +70,7 @@ def filled_hostname(text: str, subject: Subject) -> str:
 def _sample(app: control.AppSpec, name: str) -> Subject:
     spec = app.services[name]
     labels = app.service_labels[name].values if name in app.service_labels else {}
-    slot = Subject.node_id if spec.kind in FOLLOWING else "1"
+    slot = Subject.node_id if spec.kind in GLOBAL_KINDS else "1"
     return Subject(app.name, name, labels, spec.container.image, slot=slot)
 
 
@@ -137,7 +137,7 @@ def _settle_volume(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
         raise TemplateError(f"it differs between {' and '.join(users)}; give each of them a volume of its own")
     if used & _BY_TASK:
         at.warn("each task has a volume of its own, which the task that replaces it keeps; Swarm starts with a new one")
-    elif used & _BY_NODE and any(app.services[name].kind not in FOLLOWING for name in users):
+    elif used & _BY_NODE and any(app.services[name].kind not in GLOBAL_KINDS for name in users):
         at.warn("each task has a volume of its own and stays on its host; Swarm shares one between a host's tasks")
     keys = {name: _own_copy(app, key, name) if used & _BY_SERVICE else key for name in users}
     if users and key not in keys.values():
@@ -162,7 +162,7 @@ def _own_copy(app: control.AppSpec, key: str, service: str) -> str:
 
 def _separate_volumes(app: control.AppSpec, name: str, separate: set[str], at: KeyPath) -> None:
     spec = app.services[name]
-    if spec.kind in FOLLOWING or spec.HasField("stateful"):
+    if spec.kind in GLOBAL_KINDS or spec.HasField("stateful"):
         return  # all of its volumes are separate anyway
     if spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("the tasks of a job cannot have a volume each; remove the template from the volume's name")

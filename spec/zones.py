@@ -8,7 +8,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.zones_pb2 import ON_DISCONNECT_KEEP, ON_DISCONNECT_REPLACE
 from spec.kinds import Choice, Custom, Integer, entries
-from spec.placement import FOLLOWING, REPLICAS_MAX
+from spec.placement import GLOBAL_KINDS, REPLICAS_MAX
 from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field
@@ -59,7 +59,7 @@ def _check_counts(context: Any, at: KeyPath) -> None:
         at.refuse(f"has {len(counts)} zones; the limit is {ZONES_MAX}")
     elif not all(0 < len(zone) <= ZONE_CHARACTERS_MAX and zone.isprintable() for zone in counts):
         at.refuse("has a name that no zone can have")
-    elif spec.kind in FOLLOWING or spec.kind in JOBS:
+    elif spec.kind in GLOBAL_KINDS or spec.kind in JOBS:
         at.refuse("is only for replicated services")
     elif spec.HasField("autoscale"):
         at.refuse("cannot be combined with autoscale")
@@ -75,7 +75,7 @@ def counts_text(counts: Mapping[str, int]) -> str:
 
 
 def settle_zones(spec: objects.ServiceSpec, replicas_said: bool) -> None:
-    if spec.zones.counts and not replicas_said and spec.kind not in FOLLOWING:
+    if spec.zones.counts and not replicas_said and spec.kind not in GLOBAL_KINDS:
         spec.replicas = min(sum(spec.zones.counts.values()), REPLICAS_MAX)
 
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import IO
 
 CHUNK_BYTES = 1 << 20
-EXTENTS_A_CALL = 4096
+EXTENTS_PER_CALL = 4096
 # <linux/fs.h>
 FICLONE = 0x40049409
 FIFREEZE = 0xC0045877
@@ -61,7 +61,9 @@ def _extents(file: int) -> list[Extent]:
     found: list[Extent] = []
     offset = 0
     while True:
-        answer = bytearray(_MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_A_CALL)) + bytes(_EXTENT.size * EXTENTS_A_CALL)
+        answer = bytearray(_MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_PER_CALL)) + bytes(
+            _EXTENT.size * EXTENTS_PER_CALL
+        )
         fcntl.ioctl(file, _FIEMAP, answer)
         count = _MAP.unpack_from(answer)[3]
         if not count:

@@ -72,7 +72,7 @@ def has_data(folder: Path, names: Collection[str] = ("data", "image")) -> bool:
 
     An import may just be replacing them.
     """
-    return any(os.path.lexists(folder / name) for name in (*names, volume_import.BESIDE))
+    return any(os.path.lexists(folder / name) for name in (*names, volume_import.STAGING_NAME))
 
 
 def has_content(folder: Path) -> bool:

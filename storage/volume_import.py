@@ -21,7 +21,7 @@ from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
 from storage.trees import is_empty, unpack_folder
 
-BESIDE = ".data.importing"
+STAGING_NAME = ".data.importing"
 _ROOT = "data"
 _OLD = "old"
 
@@ -190,7 +190,7 @@ def recover(path: Path) -> None:
     """Puts the old data back where an import was interrupted between its two renames; blocking."""
     if not os.path.lexists(path):
         with suppress(InvalidMount, NotFound):
-            durable.rename(checked_source(path.parent, BESIDE, _OLD).path, path)
+            durable.rename(checked_source(path.parent, STAGING_NAME, _OLD).path, path)
 
 
 def clean_up(path: Path) -> None:
@@ -224,4 +224,4 @@ def holds_data(path: Path) -> bool:
 
 
 def _staging_path(path: Path) -> Path:
-    return path.with_name(BESIDE)
+    return path.with_name(STAGING_NAME)

@@ -116,7 +116,7 @@ class LocalVolumes:
     def forget_imports(self) -> None:
         """Sets aside the leftovers of imports that a daemon stop interrupted. `list` deletes them."""
         try:
-            for leftover in [*self._folder.glob(f"*/{volume_import.BESIDE}")]:
+            for leftover in [*self._folder.glob(f"*/{volume_import.STAGING_NAME}")]:
                 volume_import.recover(leftover.with_name("data"))
                 volume_import.trash_replaced(leftover.with_name("data"))
                 with suppress(FileNotFoundError):

@@ -17,7 +17,7 @@ from cli.building.sources import options_fingerprint
 from cli.compose.model import Model
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.image_names import whole_names
+from cli.image_names import full_names
 from cli.printing import output
 from cli.progress.releases import list_releases
 from cli.regions import is_not_found
@@ -182,7 +182,7 @@ class _ClusterImages:
         self._services = [service for service in services if not service.removing and not service.spec.job.once]
 
     def known(self, reference: str) -> KnownImages:
-        names = whole_names(reference)
+        names = full_names(reference)
         repositories = {name.rpartition(":")[0] for name in names}
         # In the order in which the cluster looks a name up: the app's own, its tenant's, the shared ones.
         usable = sorted(

@@ -19,7 +19,7 @@ from cli.boundary import without_tokens
 from cli.building.builders import Builder
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.image_names import whole_names, with_tag
+from cli.image_names import full_names, with_tag
 from cli.printing import humanize
 from proto import control_pb2
 from proto.control_pb2 import LoadImageRequest
@@ -144,4 +144,4 @@ def inspect_image(cluster: Cluster, image: str, app: str) -> control_pb2.Inspect
     if reply.image.app not in ("", app):
         return None
     # The name may have matched a prefix of another image's digest.
-    return reply if reply.image.meta.name in whole_names(image) else None
+    return reply if reply.image.meta.name in full_names(image) else None

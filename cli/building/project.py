@@ -19,7 +19,7 @@ from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.git import commit_of
-from cli.outside_files import report_crossings
+from cli.outside_files import report_outside_reads
 from proto import control_pb2
 from proto.objects_pb2 import ImageBuild
 from proto.releases_pb2 import GitCommit
@@ -125,7 +125,7 @@ def build(
         model.refuse(problems)
     except ComposeRefused as refused:
         raise CommandFailed("", str(refused)) from refused
-    report_crossings(cluster, f"build {app or model.name}", model.findings.boundary)
+    report_outside_reads(cluster, f"build {app or model.name}", model.findings.boundary)
     done: list[images.Order] = []
     digests: dict[str, str] = {}
     for name, order in orders.items():

@@ -15,7 +15,7 @@ WORD = "__complete"  # main.py handles the scripts' call: fairway [--context NAM
 
 # Functions shared by bash and zsh that parse the words before the cursor. They must avoid the variable names
 # that zsh reserves (path, words, options, status).
-_LOOK = """\
+_PARSE_FUNCTIONS = """\
 _fairway_look() {
   local word part taker=""
   fw_path="" fw_count=0 fw_value="" fw_where=""
@@ -184,7 +184,7 @@ def zsh() -> str:
 def _shared_script() -> str:
     cases = "\n".join(f"    {shlex.quote(path)}) {_assignments(here)} ;;" for path, here in facts().items())
     nothing = 'fw_below="" fw_words="" fw_options="" fw_values="" fw_kinds="" fw_runs=""'
-    return f"_fairway_facts() {{\n  {nothing}\n  case $1 in\n{cases}\n  esac\n}}\n{_LOOK}"
+    return f"_fairway_facts() {{\n  {nothing}\n  case $1 in\n{cases}\n  esac\n}}\n{_PARSE_FUNCTIONS}"
 
 
 def _assignments(here: Facts) -> str:

@@ -21,7 +21,7 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.git import commit_of
 from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
 from cli.origin import origin_of
-from cli.outside_files import report_crossings
+from cli.outside_files import report_outside_reads
 from cli.ownership import confirm_take_over, from_elsewhere, removed_services
 from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
@@ -311,7 +311,7 @@ def ship_files(
 ) -> None:
     """Prepares the mounts of the project's own files, and prints how each one is handled."""
     boundary = project.model.findings.boundary
-    report_crossings(cluster, operation, boundary)
+    report_outside_reads(cluster, operation, boundary)
     lines, warnings = ship(cluster, operation, app, project.mounts, project.folder, boundary, plan_only=plan_only)
     for line in lines:
         print(line, file=stream)

@@ -30,7 +30,7 @@ from cli.targets import full_name, list_apps, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text
-from spec.volumes.trash import in_trash, is_meant
+from spec.volumes.trash import in_trash, matches_id
 
 MEASURED_S_MAX = 2.0
 _ANONYMOUS = "Any data in its anonymous volumes will be"
@@ -204,7 +204,7 @@ def _trashed_volumes(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     """Returns the volumes that a removal moved to the trash, after briefly waiting for hosts to drop unwritten ones."""
     with contextlib.suppress(WaitedTooLong):
         for listed in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
-            entries = [entry for entry in listed if is_meant(entry.id, trash_id)]
+            entries = [entry for entry in listed if matches_id(entry.id, trash_id)]
             if all(entry.HasField("size_bytes") for entry in entries):
                 break
     return sorted(f"{app}/{entry.volume}" for entry in entries)

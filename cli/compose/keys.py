@@ -28,8 +28,8 @@ from cli.compose.shapes import (
     Pairs,
     Record,
     Text,
+    full_text,
     node_of,
-    whole_text,
 )
 from cli.compose.short_forms import wrap_under_key
 from cli.compose.special_shapes import (
@@ -325,7 +325,7 @@ SERVICE = Record(
         "runtime": TEXT,
         "scale": WHOLE_SET,
         "secrets": _file_mounts("/run/secrets"),
-        "security_opt": Listed(TEXT, same=whole_text),
+        "security_opt": Listed(TEXT, same=full_text),
         "shm_size": SIZE,
         "stdin_open": FLAG,
         "stop_grace_period": DURATION_SET,

@@ -209,7 +209,7 @@ class HealthTest(Command):
         return found and Node([text_node("CMD-SHELL", found.place), found], found.place)
 
 
-def whole_text(node: Node) -> str:
+def full_text(node: Node) -> str:
     return str(node.value)
 
 

@@ -18,15 +18,15 @@ from cli.compose.shapes import (
     Record,
     Shape,
     Text,
+    full_text,
     node_of,
-    whole_text,
 )
 from cli.compose.tree import Node, Path, Place, text_node
 
 TEXT = Text()
 
 
-def whole_or_text(value: object) -> object:
+def integer_or_text(value: object) -> object:
     try:
         return WHOLE.convert(value)
     except ValueError:
@@ -34,7 +34,7 @@ def whole_or_text(value: object) -> object:
 
 
 # Compose accepts only integers. Durations ("50ms") and ranges ("80-81") are Fairway extensions.
-CPU_TIME = PORT_NUMBERS = Converted(whole_or_text, 0)
+CPU_TIME = PORT_NUMBERS = Converted(integer_or_text, 0)
 
 
 def file_mode(value: object) -> str:
@@ -170,7 +170,7 @@ class ExtraHosts(Shape):
         return _deduplicate([*old.value, *new.value], new.place)
 
     def shown(self, node: Node) -> Node | None:
-        return Node(sorted(node.value, key=whole_text), node.place) if node.value else None
+        return Node(sorted(node.value, key=full_text), node.place) if node.value else None
 
 
 def _deduplicate(items: Sequence[Node], place: Place) -> Node:

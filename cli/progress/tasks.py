@@ -12,7 +12,7 @@ from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.progress.streams import OUTAGE_SECONDS_MAX
 from proto import control_pb2
 from proto.process.backoff import Backoff
-from proto.rules.task_listings import whole_listings
+from proto.rules.task_listings import full_listings
 
 _BACKOFF_SECONDS_MIN = 0.1
 _BACKOFF_SECONDS_MAX = 2.0
@@ -45,7 +45,7 @@ def watch_tasks(
         seconds = deadline - now if tick_seconds_max is None else min(deadline - now, tick_seconds_max)
         try:
             replies = cluster.stream(operation, methodcaller("WatchTasks", request, timeout=seconds))
-            for reply in whole_listings(replies):
+            for reply in full_listings(replies):
                 last_contact_s = time.monotonic()
                 backoff.reset()
                 yield reply

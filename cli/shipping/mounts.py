@@ -82,7 +82,7 @@ class _PathState(enum.Enum):
     FILE = "file"
 
 
-def settle(
+def resolve_mounts(
     app: control_pb2.AppSpec,
     mounts: Sequence[LocalMount],
     project: Path,

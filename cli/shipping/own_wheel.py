@@ -55,7 +55,7 @@ def require_current(operation: str, own_version: str, cluster_versions: Sequence
 
 def _build(source: Path, folder: Path) -> Path:
     """Builds the wheel. The same source always gives the same bytes, by which a repeated upgrade finds its run."""
-    code = "import building, pathlib, sys; building.whole_wheel(pathlib.Path(sys.argv[1]))"
+    code = "import building, pathlib, sys; building.build_full_wheel(pathlib.Path(sys.argv[1]))"
     environment = os.environ | {"SOURCE_DATE_EPOCH": str(ZIP_EPOCH_UNIX_S)}
     command = [sys.executable, "-c", code, str(folder)]
     subprocess.run(command, cwd=source / "packaging", env=environment, check=True, timeout=BUILD_S_MAX)

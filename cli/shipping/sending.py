@@ -11,9 +11,9 @@ from cli.boundary import Boundary
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.feature_level import require_level
-from cli.outside_files import report_crossings
+from cli.outside_files import report_outside_reads
 from cli.printing import humanize
-from cli.shipping.mounts import LocalMount, ResolvedMounts, ShippingRefused, settle
+from cli.shipping.mounts import LocalMount, ResolvedMounts, ShippingRefused, resolve_mounts
 from cli.shipping.packing import PackedFiles
 from proto import control_pb2, shipped_pb2
 from proto.rules.levels import COMPOSE_LEVEL
@@ -49,20 +49,20 @@ def ship(
     request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
     known = {volume.name: volume.seeded for volume in _check(cluster, operation, request).volumes}
     try:
-        settled = settle(app, mounts, project, known, boundary)
+        resolved = resolve_mounts(app, mounts, project, known, boundary)
     except ShippingRefused as refused:
         raise CommandFailed("", str(refused)) from refused
-    with settled:
-        report_crossings(cluster, operation, boundary)
-        request.digests.extend(sorted(settled.uploads))
-        for volume, packed in sorted(settled.seeds.items()):
+    with resolved:
+        report_outside_reads(cluster, operation, boundary)
+        request.digests.extend(sorted(resolved.uploads))
+        for volume, packed in sorted(resolved.seeds.items()):
             if volume in known:
                 request.updates.add(volume=volume, tree=packed.tree)
         reply = _check(cluster, operation, request)
         if not plan_only:
             for digest in reply.missing:
-                _send(cluster, operation, settled.uploads[digest], app.name)
-        return settled.lines, [*settled.warnings, *_warnings(reply), *_left_out(settled)]
+                _send(cluster, operation, resolved.uploads[digest], app.name)
+        return resolved.lines, [*resolved.warnings, *_warnings(reply), *_left_out(resolved)]
 
 
 def send_if_missing(cluster: Cluster, operation: str, packed: PackedFiles) -> None:
@@ -103,8 +103,8 @@ def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:
             yield f"volume {volume.volume} keeps {volume.kept_count - KEPT_SHOWN} more files that the app has changed"
 
 
-def _left_out(settled: ResolvedMounts) -> Iterator[str]:
-    for packed in settled.uploads.values():
+def _left_out(resolved: ResolvedMounts) -> Iterator[str]:
+    for packed in resolved.uploads.values():
         if packed.left_out:
             names = ", ".join(packed.left_out[:KEPT_SHOWN])
             yield f"{humanize.plural(len(packed.left_out), 'socket or device')} stays here: {names}"

@@ -7,7 +7,7 @@ from copy import deepcopy
 
 from daemon.state.task_spec import spec_of, with_spec
 from proto import objects_pb2 as objects
-from spec.placement import FOLLOWING
+from spec.placement import GLOBAL_KINDS
 from spec.template_keys import filled_container, filled_hostname, texts_with_braces
 from spec.templates import LABELS, Subject
 
@@ -45,7 +45,7 @@ def _subject(task: objects.Task, node_name: str, architecture: str) -> Subject:
         spec_of(task).container.image,
         service_id=task.service_id,
         task_id=task.meta.id,
-        slot=task.node_id if spec_of(task).kind in FOLLOWING else str(task.slot),
+        slot=task.node_id if spec_of(task).kind in GLOBAL_KINDS else str(task.slot),
         node_id=task.node_id,
         node_name=node_name,
         architecture=_MACHINES.get(architecture, architecture),

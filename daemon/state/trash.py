@@ -44,7 +44,7 @@ def entries_of_app(store: Store, tenant: str, app: str) -> list[Entry]:
     entries = (
         entry for volume in store.table(Volume).grouped(_app_of_entries, (tenant, app)) for entry in entries_of(volume)
     )
-    usable = (entry for entry in entries if not (entry.is_going or entry.volume.trash.foreign))
+    usable = (entry for entry in entries if not (entry.is_being_deleted or entry.volume.trash.foreign))
     return sorted(usable, key=lambda entry: (-entry.since_unix_ms, entry.id))
 
 
@@ -134,7 +134,11 @@ def editable_entry(draft: Draft, entry: Entry) -> Entry | None:
 
 def end_entry(draft: Draft, stored: Entry, why: Trashed.End.ValueType) -> None:
     """Has the entry's host delete it for good, unless it is being restored."""
-    if stored.is_going or is_being_read(draft.store, stored) or (entry := editable_entry(draft, stored)) is None:
+    if (
+        stored.is_being_deleted
+        or is_being_read(draft.store, stored)
+        or (entry := editable_entry(draft, stored)) is None
+    ):
         return
     for part in entries_of(entry.volume) if entry.is_whole else [entry]:
         part.record.end = why

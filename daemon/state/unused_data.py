@@ -51,7 +51,7 @@ def format_set_aside(name: str, found: list[Found]) -> tuple[str, str]:
     )
 
 
-def meant_for(store: Store, data: UnusedData) -> Volume | None:
+def intended_volume(store: Store, data: UnusedData) -> Volume | None:
     table = unfiltered(store).table(Volume)
     volume = table.get(data.find.volume_id) or table.unique("name", (DEFAULT_TENANT, data.app, data.name))
     return None if volume is None or volume.removing or in_trash(volume) else volume
@@ -60,7 +60,7 @@ def meant_for(store: Store, data: UnusedData) -> Volume | None:
 def by_volume(store: Store) -> dict[str, list[Found]]:
     found: dict[str, list[Found]] = {}
     for node, data in all_unused(store):
-        if (volume := meant_for(store, data)) is not None:
+        if (volume := intended_volume(store, data)) is not None:
             found.setdefault(volume.meta.id, []).append((node, data))
     return found
 
@@ -70,7 +70,7 @@ def matching_name(store: Store, tenant: str, app: str, name: str) -> list[Found]
     volume = unfiltered(store).table(Volume).unique("name", (tenant, app, name))
     if volume is not None:
         return by_volume(store).get(volume.meta.id, [])
-    unknown = ((node, data) for node, data in all_unused(store) if meant_for(store, data) is None)
+    unknown = ((node, data) for node, data in all_unused(store) if intended_volume(store, data) is None)
     return [folder for folder in unknown if (tenant, app, name) == (DEFAULT_TENANT, folder[1].app, folder[1].name)]
 
 

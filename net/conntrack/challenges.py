@@ -38,7 +38,7 @@ _SYN_ACK = 0x12
 _HOP_LIMIT = 64
 
 
-class End(NamedTuple):
+class ConnectionEnd(NamedTuple):
     """Describes one end of a connection, as its socket sees it."""
 
     address: str
@@ -47,13 +47,13 @@ class End(NamedTuple):
     peer_port: int
 
 
-def client_of(entry: Entry) -> End:
-    return End(entry.source, entry.source_port, entry.asked, entry.asked_port)
+def client_of(entry: Entry) -> ConnectionEnd:
+    return ConnectionEnd(entry.source, entry.source_port, entry.asked, entry.asked_port)
 
 
-def server_of(entry: Entry) -> End:
+def server_of(entry: Entry) -> ConnectionEnd:
     """Returns the server's end of a connection from another host, whose source is not translated here."""
-    return End(entry.answers, entry.port, entry.source, entry.source_port)
+    return ConnectionEnd(entry.answers, entry.port, entry.source, entry.source_port)
 
 
 class Challenges:
@@ -62,9 +62,9 @@ class Challenges:
     def __init__(self, desired: Callable[[], DesiredNetwork | None]) -> None:
         self._desired = desired
         self._returned = trio.Event()
-        self._to_repeat, self._batches = trio.open_memory_channel[Collection[End]](BATCHES_MAX)
+        self._to_repeat, self._batches = trio.open_memory_channel[Collection[ConnectionEnd]](BATCHES_MAX)
 
-    def repeat(self, ends: Collection[End]) -> None:
+    def repeat(self, ends: Collection[ConnectionEnd]) -> None:
         """Schedules the repetitions for ends that have just been challenged."""
         if ends:
             with contextlib.suppress(trio.WouldBlock):
@@ -77,7 +77,7 @@ class Challenges:
     async def challenge_all(self) -> None:
         """Challenges this host's end of each connection through the overlay. Raises KernelError."""
 
-        def send(desired: DesiredNetwork) -> list[End]:
+        def send(desired: DesiredNetwork) -> list[ConnectionEnd]:
             with Netlink(NETLINK_NETFILTER) as netlink:
                 ends = list(near_ends(established(netlink.dump(listing())), desired))
             send_challenges(ends)
@@ -101,13 +101,13 @@ class Challenges:
             await trio.sleep(PAUSES_SECONDS[0])
 
 
-async def _repeat(ends: Collection[End]) -> None:
+async def _repeat(ends: Collection[ConnectionEnd]) -> None:
     for pause_seconds in PAUSES_SECONDS:
         await trio.sleep(pause_seconds)
         await trio.to_thread.run_sync(send_challenges, ends)
 
 
-def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[End]:
+def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[ConnectionEnd]:
     """Yields the end on this side of each connection that leads through the overlay. Pure."""
     pool = ipaddress.IPv4Network(desired.config.host_pool)
     block = ipaddress.IPv4Network(desired.local.block)
@@ -124,7 +124,7 @@ def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[End
             yield server_of(entry)
 
 
-def send_challenges(ends: Collection[End]) -> None:
+def send_challenges(ends: Collection[ConnectionEnd]) -> None:
     """Sends one challenge to each end. Failures are only logged, since an end also finds out when it sends."""
     for family, is_ipv6 in ((socket.AF_INET, False), (socket.AF_INET6, True)):
         if of_family := [end for end in ends if (":" in end.address) == is_ipv6]:
@@ -134,7 +134,7 @@ def send_challenges(ends: Collection[End]) -> None:
                 log.warning("idle connections cannot be reset: %s", error)
 
 
-def _send(family: int, ends: Iterable[End]) -> None:
+def _send(family: int, ends: Iterable[ConnectionEnd]) -> None:
     with socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sender:
         sender.setblocking(False)
         for end in ends:
@@ -142,7 +142,7 @@ def _send(family: int, ends: Iterable[End]) -> None:
                 sender.sendto(challenge(end), (end.address, 0))
 
 
-def challenge(end: End) -> bytes:
+def challenge(end: ConnectionEnd) -> bytes:
     """Returns the IP packet that makes an end send an ACK. Pure."""
     addresses = pack_address(end.peer) + pack_address(end.address)
     tcp = with_tcp_checksum(addresses, _TCP.pack(end.peer_port, end.port, 0, 0, _TCP.size // 4 << 4, _SYN_ACK, 0, 0, 0))

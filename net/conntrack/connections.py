@@ -11,7 +11,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Collection
 
-from net.conntrack.challenges import End, client_of, server_of
+from net.conntrack.challenges import ConnectionEnd, client_of, server_of
 from net.conntrack.entries import (
     DELETE,
     GET,
@@ -71,12 +71,12 @@ class Connections:
 
     def __init__(self) -> None:
         self._netlink = Netlink(NETLINK_NETFILTER)
-        self._ends: list[End] = []
+        self._ends: list[ConnectionEnd] = []
 
     def close(self) -> None:
         self._netlink.close()
 
-    def take_ends(self) -> list[End]:
+    def take_ends(self) -> list[ConnectionEnd]:
         """Returns the ends that have lost their connections since the last call, and need a challenge."""
         ends = self._ends
         self._ends = []

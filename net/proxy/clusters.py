@@ -33,7 +33,7 @@ KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes":
 # TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
 _FORGET_AT_CLOSE = {"level": 6, "name": 8, "int_value": -1}
 # Where other regions can stand in, all tasks or gateways may be ejected; only then are they all tried again.
-EJECTING: Json = {
+EJECTION_SETTINGS: Json = {
     "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
     "outlier_detection": {
         "split_external_local_origin_errors": True,
@@ -47,7 +47,7 @@ EJECTING: Json = {
         "max_ejection_percent": 100,
     },
 }
-WHOLLY_FIRST = {"policy": {"overprovisioning_factor": 1_000_000}}  # no failover while one endpoint is healthy
+STRICT_PRIORITY = {"policy": {"overprovisioning_factor": 1_000_000}}  # no failover while one endpoint is healthy
 Way = Route | RouteBackend | RouteMirror
 HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
@@ -120,9 +120,11 @@ def _balanced_cluster(parts: Parts, name: str, target: Frontend, port: int) -> J
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
     if not target.export.failover:
         return config | {"load_assignment": assignment, "outlier_detection": outliers}
-    eager = EJECTING["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
+    eager = EJECTION_SETTINGS["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
     own = {key: outliers[key] for key in ("consecutive_5xx", "enforcing_consecutive_5xx", "base_ejection_time")}
-    return config | EJECTING | {"load_assignment": assignment | WHOLLY_FIRST, "outlier_detection": eager | own}
+    return (
+        config | EJECTION_SETTINGS | {"load_assignment": assignment | STRICT_PRIORITY, "outlier_detection": eager | own}
+    )
 
 
 def _direct(parts: Parts, name: str, target: Frontend, spoken: BackendProtocol) -> Json:

@@ -16,14 +16,14 @@ from net.proxy.model import INGRESS
 from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
-SILENCE_MAX = "3600s"
+IDLE_TIME_MAX = "3600s"
 HANDSHAKE_TIME_MAX = "15s"
 NEVER = "0s"
 BUFFER_BYTES_MAX = 256 << 10  # of a connection
 # The kernel spreads connections by hash, which leaves threads idle if a CDN or the mesh opens only a few.
 EVEN_THREADS: Json = {"connection_balance_config": {"exact_balance": {}}}
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
-_LINE = {
+_LOG_FORMAT = {
     "time": "%START_TIME%",
     "route": "%ROUTE_NAME%",
     "client": syntax.CLIENT_ADDRESS,
@@ -36,7 +36,7 @@ _LINE = {
     "task": "%UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "reason": "%RESPONSE_CODE_DETAILS%",
 }
-_ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LINE}) | {
+_ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LOG_FORMAT}) | {
     "filter": {
         "metadata_filter": {
             "matcher": {"filter": syntax.LOGGED, "path": [{"key": "on"}], "value": {"bool_match": True}},
@@ -46,19 +46,23 @@ _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={
 }
 # The statistics of a route count only what it passes on.
 _TAGS = [{"name": "status", "value_format": "%RESPONSE_CODE%"}, {"name": "route", "value_format": "%ROUTE_NAME%"}]
-_NOT_OF_A_TASK = "response.code_details != 'via_upstream' && response.code > 0"
-_OWN_ANSWERS = extension(
+_LOCAL_REPLY_EXPRESSION = "response.code_details != 'via_upstream' && response.code > 0"
+_LOCAL_REPLY_COUNTER = extension(
     "access_loggers.stats.v3.Config",
     stats_scope={"prefix": syntax.ANSWERED},
     counters=[{"stat": {"name": "count", "tags": _TAGS}, "value_fixed": 1}],
 )
-_IS_OWN = {"extension_filter": extension("access_loggers.filters.cel.v3.ExpressionFilter", expression=_NOT_OF_A_TASK)}
+_IS_LOCAL_REPLY = {
+    "extension_filter": extension("access_loggers.filters.cel.v3.ExpressionFilter", expression=_LOCAL_REPLY_EXPRESSION)
+}
 # Spares most requests the expression, which is slow.
-_MAY_BE_OWN = [
+_MAY_BE_LOCAL_REPLY = [
     {"status_code_filter": {"comparison": {"op": "GE", "value": {"default_value": 300}}}},
     {"header_filter": {"header": {"name": syntax.EXTERNAL_ADDRESS, "present_match": True}}},
 ]
-_IS_OWN_OF_DIRECT_CLIENT = {"and_filter": {"filters": [{"or_filter": {"filters": _MAY_BE_OWN}}, _IS_OWN]}}
+_IS_LOCAL_REPLY_TO_DIRECT_CLIENT = {
+    "and_filter": {"filters": [{"or_filter": {"filters": _MAY_BE_LOCAL_REPLY}}, _IS_LOCAL_REPLY]}
+}
 
 
 def listener(
@@ -104,7 +108,7 @@ def http_chain(
 def ingress_chain(parts: Parts, **more: Any) -> Json:
     """Returns an HTTP filter chain with the limits for clients from outside."""
     settings = parts.settings
-    is_own = _IS_OWN_OF_DIRECT_CLIENT if more.get("use_remote_address") else _IS_OWN
+    is_local_reply = _IS_LOCAL_REPLY_TO_DIRECT_CLIENT if more.get("use_remote_address") else _IS_LOCAL_REPLY
     return http_chain(
         parts,
         INGRESS,
@@ -116,9 +120,9 @@ def ingress_chain(parts: Parts, **more: Any) -> Json:
             f"{settings.keep_alive_s}s",
         ),
         strip_trailing_host_dot=True,
-        stream_idle_timeout=SILENCE_MAX,
+        stream_idle_timeout=IDLE_TIME_MAX,
         request_headers_timeout=f"{settings.header_timeout_s}s",
-        access_log=[_ACCESS_LOG, _OWN_ANSWERS | {"filter": is_own}],
+        access_log=[_ACCESS_LOG, _LOCAL_REPLY_COUNTER | {"filter": is_local_reply}],
         **more,
     )
 

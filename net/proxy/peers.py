@@ -12,12 +12,12 @@ from collections.abc import Sequence
 
 from net.model import Import
 from net.proxy.clusters import (
-    EJECTING,
+    EJECTION_SETTINGS,
     HTTP_OPTIONS,
     KEEPALIVE,
     MESH_IDLE_MS,
+    STRICT_PRIORITY,
     TCP_BUFFER_BYTES_MAX,
-    WHOLLY_FIRST,
     breakers,
     plain_cluster,
     single_use_name,
@@ -85,9 +85,9 @@ def remote_cluster(
         "connect_timeout": f"{parts.settings.connect_timeout_s + _WAN_S}s",
         "per_connection_buffer_limit_bytes": TCP_BUFFER_BYTES_MAX,
         "upstream_connection_options": {"tcp_keepalive": KEEPALIVE},
-        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": gateways}], **WHOLLY_FIRST},
+        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": gateways}], **STRICT_PRIORITY},
         "health_checks": [_CHECKS] if checked else [],
-        **EJECTING,
+        **EJECTION_SETTINGS,
     }
     return name
 

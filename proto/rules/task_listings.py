@@ -25,7 +25,7 @@ def changes_between(before: ListTasksReply, after: ListTasksReply) -> ListTasksR
     return changes
 
 
-def whole_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply]:
+def full_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply]:
     """Yields a full listing for each reply of one stream. Daemons before 0.6.0 send only full listings."""
     listing = ListTasksReply()
     for reply in replies:

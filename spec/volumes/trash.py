@@ -87,7 +87,7 @@ class Entry:
         return self.volume.kept_until_unix_ms if self.is_whole else self.expiry_from(self.since_unix_ms)
 
     @property
-    def is_going(self) -> bool:
+    def is_being_deleted(self) -> bool:
         return bool(self.record.end) or (in_trash(self.volume) and self.volume.removing)
 
     def expiry_from(self, unix_ms: int) -> int:
@@ -151,7 +151,7 @@ def eviction_order(entries: Iterable[Entry]) -> list[Entry]:
     """Returns the entries that may be evicted to free space, in the order of eviction."""
     evictable = (entry for entry in entries if entry.terms.eviction < Eviction.NEVER)
     return sorted(
-        evictable, key=lambda entry: (not entry.is_going, entry.terms.eviction, entry.since_unix_ms, entry.id)
+        evictable, key=lambda entry: (not entry.is_being_deleted, entry.terms.eviction, entry.since_unix_ms, entry.id)
     )
 
 
@@ -170,6 +170,6 @@ def undo_command(trash_id: str) -> str:
     return f"fairway trash restore {trash_id}"
 
 
-def is_meant(trash_id: str, text: str) -> bool:
+def matches_id(trash_id: str, text: str) -> bool:
     """Returns whether the text names that entry, or the removal that it is part of."""
     return text in (trash_id, trash_id.partition("-")[0])

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from proto import objects_pb2 as objects
 from proto.control_pb2 import AppSpec
-from spec.placement import FOLLOWING
+from spec.placement import GLOBAL_KINDS
 from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.volumes.backup_recipes import has_dump
@@ -19,7 +19,7 @@ DUMP_OF_JOB = "is a job, and a dump needs a running task; remove x-fairway.backu
 def check_volume_users(app: AppSpec, at: KeyPath) -> None:
     for name, spec in sorted(app.services.items()):
         for volume in filter(app.volumes.__contains__, _writable(spec)):
-            if app.volumes[volume].external and (spec.kind in FOLLOWING or spec.HasField("stateful")):
+            if app.volumes[volume].external and (spec.kind in GLOBAL_KINDS or spec.HasField("stateful")):
                 at[name].refuse(
                     f"has volumes of its own for each task, and {volume} is a volume of another app: leave external out"
                 )

@@ -50,7 +50,7 @@ def test_a_package_that_released_hosts_would_refuse_fails_the_build(
 ) -> None:
     program = importlib.import_module(script)
     monkeypatch.setattr(deb, "OLDER_HOST_PACKAGE_BYTES_MAX", len(LIBRARY))
-    monkeypatch.setattr(program, "whole_wheel", lambda _: Path())
+    monkeypatch.setattr(program, "build_full_wheel", lambda _: Path())
     monkeypatch.setattr("apt_repository.signer", lambda *_, **__: contextlib.nullcontext())
     monkeypatch.setattr(sys, "argv", [script, "--output", str(tmp_path / "dist")])
     with pytest.raises(SystemExit, match="refuse an upgrade of more than 1,048,576"):

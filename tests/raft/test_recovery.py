@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from raft.errors import MemberFault, NotServed
-from raft.recovery import INDEX_STEP, begin_anew, keep_copy, read_member
+from raft.recovery import INDEX_STEP, keep_copy, read_member, start_new_log
 from raft.store import Store
 from tests.raft.members import STEADY, cluster_of_three, names, until, write
 
@@ -35,7 +35,7 @@ def test_a_survivor_of_three_goes_on_and_the_lost_come_back_to_it(tmp_path: Path
             assert sorted(peer.node_id for peer in stored.membership) == ["a", "b", "c"]
             keep_copy(folder, tmp_path / "copy")
             me = cluster.peers[survivor]
-            begin_anew(folder, me, stored.store, stored.last_index, stored.term, NOW_UNIX_MS)
+            start_new_log(folder, me, stored.store, stored.last_index, stored.term, NOW_UNIX_MS)
             assert read_member(tmp_path / "copy").last_index == stored.last_index
             await host.start()
             alone = await cluster.leader(survivor)
@@ -77,7 +77,7 @@ def test_an_old_majority_that_runs_after_all_follows_the_recovered_member(tmp_pa
             await cluster.write("behind-the-broken-network", "".join(others))
             stored = read_member(tmp_path / survivor)
             me = cluster.peers[survivor]
-            begin_anew(tmp_path / survivor, me, stored.store, stored.last_index, stored.term, NOW_UNIX_MS)
+            start_new_log(tmp_path / survivor, me, stored.store, stored.last_index, stored.term, NOW_UNIX_MS)
             await host.start()
             recovered = host.member
 
@@ -123,7 +123,7 @@ def test_a_new_state_can_begin_in_an_empty_folder(tmp_path: Path) -> None:
     me = Peer("a", "127.0.0.1", 7444)
     store = Store()
     store.revision = 41
-    begin_anew(tmp_path / "raft", me, store, 40, 7, 0)
+    start_new_log(tmp_path / "raft", me, store, 40, 7, 0)
     stored = read_member(tmp_path / "raft")
     assert stored.membership == (me,)
     assert stored.last_index == 41 + INDEX_STEP

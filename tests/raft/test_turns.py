@@ -16,7 +16,7 @@ from proto import objects_pb2 as objects
 from raft.database import open_database
 from raft.driver import Driver
 from raft.entry import transaction_command
-from raft.link import Frames, Line, tls_handshake
+from raft.link import Frames, TlsConnection, tls_handshake
 from raft.messages import Append, AppendReply, Message, Vote, VoteRequest
 from raft.requests import AddVoter, Propose
 from raft.settings import Peer, RaftSettings
@@ -219,7 +219,7 @@ def test_what_the_kernel_does_not_take_at_once_arrives_later_whole_and_in_order(
         authority = Authority(tmp_path)
         settings = RaftSettings(tmp_path, "a", "127.0.0.1", 1)
         left, right = (trio.SocketStream(trio.socket.from_stdlib_socket(one)) for one in _connected())
-        lines: dict[str, Line] = {}
+        lines: dict[str, TlsConnection] = {}
 
         async def secure(name: str, stream: trio.SocketStream, server_side: bool) -> None:
             tls = authority.tls(name)

@@ -12,7 +12,7 @@ from daemon.network.ingress import validation
 from daemon.network.ingress.plan import ProxyView
 from proto.control_pb2 import ListTasksRequest
 from proto.process.grpc_trio import call
-from proto.rules.task_listings import whole_listings
+from proto.rules.task_listings import full_listings
 from proto.summaries_pb2 import GetOverviewRequest, Problem, Summary, WatchReply, WatchRequest
 from proto.summaries_pb2 import SummaryQuery as Query
 from proto.tenants_api_pb2 import ListTenantsRequest
@@ -191,7 +191,7 @@ def test_the_changes_of_watch_tasks_add_up_to_the_listing(alone: Cluster) -> Non
         alone.sleep(1)
     alone.sleep(15)
     assert {task.meta.name for reply in replies[1:] for task in reply.tasks} == {"web.3", "web.4"}
-    *_, last = whole_listings(replies)
+    *_, last = full_listings(replies)
     listed = alone.call(alone.control().ListTasks, ListTasksRequest(app="shop"))
     assert (last.tasks, last.services, last.nodes) == (listed.tasks, listed.services, listed.nodes)
 

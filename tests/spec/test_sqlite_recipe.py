@@ -14,7 +14,7 @@ from proto.objects_pb2 import ContainerSpec, Mount
 from spec.volumes.backup_recipes import RECIPES, with_commands
 from storage.errors import StorageFailure
 from storage.file_dumps import put_files
-from storage.volume_import import BESIDE
+from storage.volume_import import STAGING_NAME
 
 pytestmark = pytest.mark.root
 
@@ -55,7 +55,7 @@ def test_a_host_unpacks_a_whole_dump_and_follows_no_link(tmp_path: Path, shell: 
     dump = run(shell, with_commands(BackupHooks(recipe="sqlite"), ContainerSpec(), str(old)).dump)
 
     def unpack(case: str, content: bytes) -> Path:
-        (top := tmp_path / BESIDE / case / "data").mkdir(parents=True, exist_ok=True)
+        (top := tmp_path / STAGING_NAME / case / "data").mkdir(parents=True, exist_ok=True)
         top.with_name("dump").write_bytes(content)
         put_files(top.with_name("dump"), top, ".", RECIPES["sqlite"].file_names)
         return top
@@ -65,8 +65,8 @@ def test_a_host_unpacks_a_whole_dump_and_follows_no_link(tmp_path: Path, shell: 
     with pytest.raises(StorageFailure, match="cannot be unpacked"):
         unpack("cut", dump[: dump.rindex(b"end\0")] + bytes(1024))
     outside.mkdir()
-    (tmp_path / BESIDE / "link/data").mkdir(parents=True)
-    (tmp_path / BESIDE / "link/data/sub").symlink_to(outside)
+    (tmp_path / STAGING_NAME / "link/data").mkdir(parents=True)
+    (tmp_path / STAGING_NAME / "link/data/sub").symlink_to(outside)
     with pytest.raises(StorageFailure, match="must be a folder"):
         unpack("link", dump)
     assert not [*outside.iterdir()]

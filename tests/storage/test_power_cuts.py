@@ -175,7 +175,7 @@ def test_old_data_come_back_where_an_import_stopped_between_two_renames(tmp_path
     volume_import.unpack_beside(data, io.BytesIO(archive()))
 
     def unsupported(*_):
-        data.with_name(volume_import.BESIDE).joinpath("data").rmdir()  # so that the second rename fails
+        data.with_name(volume_import.STAGING_NAME).joinpath("data").rmdir()  # so that the second rename fails
         return False
 
     monkeypatch.setattr(volume_import, "rename_with", unsupported)

@@ -14,7 +14,7 @@ from proto.objects_pb2 import ContainerSpec, Mount, ServiceSpec
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from runtime.model import BindMount
 from runtime.oci.mounts import task_mounts
-from spec.levels import says_storage
+from spec.levels import needs_storage_level
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.options import mount_of, settle_volume_options, volume_options_problem
 from spec.volumes.remotes import PROTOCOLS
@@ -57,7 +57,7 @@ def test_every_file_system_has_a_protocol() -> None:
 def test_every_server_needs_a_permission(kind: str, device: str, options: str, names: str) -> None:
     container = ContainerSpec(mounts=[mount_of({"type": kind, "device": device, "o": options})])
     assert [ask.value for ask in required_access(container)] == names.split()
-    assert says_storage(ServiceSpec(container=container)) == (kind in ("smb3", "ceph", "glusterfs"))
+    assert needs_storage_level(ServiceSpec(container=container)) == (kind in ("smb3", "ceph", "glusterfs"))
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from cli.building.images import inspect_image
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.image_names import whole_names
+from cli.image_names import full_names
 from cli.printing import output
 from cli.regions import named_failures
 from proto import control_pb2
@@ -20,18 +20,22 @@ def _images_of(app: control_pb2.AppSpec) -> list[str]:
 
 
 def require_loaded(
-    home: Cluster, there: Cluster, region: str, app: control_pb2.AppSpec, plan: control_pb2.PlanAppReply
+    home: Cluster, remote: Cluster, region: str, app: control_pb2.AppSpec, plan: control_pb2.PlanAppReply
 ) -> None:
     """Raises CommandFailed if an image that was loaded into the home region is missing from the other region.
 
     Pulling it instead is unsafe: a registry's image of the same name may belong to somebody else.
     """
-    built = {name for image in plan.images_to_build for name in whole_names(image)}
-    for image in _images_of(app) if there is not home else ():
-        if not built.isdisjoint(whole_names(image)):
+    built = {name for image in plan.images_to_build for name in full_names(image)}
+    for image in _images_of(app) if remote is not home else ():
+        if not built.isdisjoint(full_names(image)):
             continue
-        here = inspect_image(home, image, app.name)
-        if here is not None and not here.image.pulled_unix_ms and inspect_image(there, image, app.name) is None:
+        home_image = inspect_image(home, image, app.name)
+        if (
+            home_image is not None
+            and not home_image.image.pulled_unix_ms
+            and inspect_image(remote, image, app.name) is None
+        ):
             remedy = f"run `fairway image load FILE --regions {region}`, or add `--pull missing` to use a registry's"
             raise CommandFailed(f"deploy {app.name}", f"image {image} was loaded here, but not there; {remedy}")
 

@@ -26,7 +26,7 @@ from proto.trash_pb2 import (
     RestoreTrashRequest,
     TrashEntry,
 )
-from spec.volumes.trash import is_meant, undo_command
+from spec.volumes.trash import matches_id, undo_command
 
 _SECRETS = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
 
@@ -87,7 +87,7 @@ def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
     operation = "delete from the trash"
     if asks_first(options):
-        named = [entry for entry in list_trash(cluster) if any(is_meant(entry.id, text) for text in options.ids)]
+        named = [entry for entry in list_trash(cluster) if any(matches_id(entry.id, text) for text in options.ids)]
         lines = [escape_controls(f"{entry.id}  {origin_of(entry)}") for entry in named]
         if lines and not agrees("\n  ".join(["This cannot be undone:", *lines]) + "\nDelete?"):
             raise CommandFailed(operation, "nothing was deleted")
@@ -116,4 +116,4 @@ def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply
         return False
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
-    return bool(reply.trash_id) and any(is_meant(entry.id, reply.trash_id) for entry in list_trash(cluster))
+    return bool(reply.trash_id) and any(matches_id(entry.id, reply.trash_id) for entry in list_trash(cluster))

@@ -86,7 +86,7 @@ class Evictor:
         return None if place is None else await self._calls.ask(place.path, partial(self._statvfs, place.path))
 
     def ask(self, entry: Entry | None) -> None:
-        if entry is not None and not entry.is_going:
+        if entry is not None and not entry.is_being_deleted:
             self._reports.trash(TrashReport(evict={entry.id: True}))
 
     async def free_pool(self, pool: str, more_bytes: int) -> bool:

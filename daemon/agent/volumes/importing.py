@@ -141,7 +141,7 @@ class VolumeImports:
 
     def _evictable_ids(self, target: messages.VolumeTarget) -> set[str]:
         entries = self._host.evictor.evictable_for(self._view.volume(target.volume_id) or Volume())
-        return {entry.id for entry in entries if not entry.is_going}
+        return {entry.id for entry in entries if not entry.is_being_deleted}
 
     def _eviction_warnings(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
         if count := len(kept_ids - self._evictable_ids(target)):

@@ -68,7 +68,7 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
 
 def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
     """Keeps the time of an entry that another copy of the same image has too, and its secrets if the owner is known."""
-    twins = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_going]
+    twins = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_being_deleted]
     for twin in twins:
         if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
             return twin.record

@@ -165,7 +165,7 @@ def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None
         if record.end in _TRASH_ENDS and not earlier.end:
             action, how = _TRASH_ENDS[record.end]
             details.append((action, f"entry {entry.id} of the trash {how}", record.end == Trashed.END_EVICTED))
-        elif record.HasField("size_bytes") and not earlier.HasField("size_bytes") and not entry.is_going:
+        elif record.HasField("size_bytes") and not earlier.HasField("size_bytes") and not entry.is_being_deleted:
             details.append(("trashed", f"{entry.terms.reason}; to get the data back: {undo_command(entry.id)}", False))
     return details
 

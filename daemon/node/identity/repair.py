@@ -41,7 +41,7 @@ def load_repaired(folder: Path) -> Identity | None:
     identity = Identity.load(folder)
     if identity is None:
         return None
-    if not _has_whole_keys(identity):
+    if not _has_complete_keys(identity):
         raise IdentityBroken(f"the identity in {folder} is damaged: {CLUSTER_KEY_FILE} has the wrong size")
     identity.write_spare()
     return identity
@@ -61,13 +61,13 @@ def _is_sound(folder: Path, differing: list[str]) -> bool:
         identity = Identity.load(folder)
     except IdentityBroken:
         return False
-    if identity is None or identity.issuer_of(identity.certificate) is None or not _has_whole_keys(identity):
+    if identity is None or identity.issuer_of(identity.certificate) is None or not _has_complete_keys(identity):
         return False
     # Any bytes look like a cluster key. If the spare's is out of date, the store has the newer one for this node.
     return CLUSTER_KEY_FILE not in differing or CERTIFICATE_FILE in differing
 
 
-def _has_whole_keys(identity: Identity) -> bool:
+def _has_complete_keys(identity: Identity) -> bool:
     return identity.cluster_key is None or (bool(identity.cluster_key) and len(identity.cluster_key) % KEY_BYTES == 0)
 
 

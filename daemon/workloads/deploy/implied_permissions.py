@@ -52,7 +52,7 @@ class MissingPermission:
     tolerated: bool  # the deployed service has it already, and the cluster is not strict
 
 
-def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[MissingPermission]:
+def missing_implied_permissions(store: Store, app: control.AppSpec, name: str) -> list[MissingPermission]:
     """Returns the implied permissions that are missing on any host that may run the service."""
     tenant = isolated_tenant(store, app.tenant)
     asked = implied_access(store, tenant, app.services[name], app.services)
@@ -80,7 +80,7 @@ def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Missi
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
-    for missing in implied_lacking(store, app, name):
+    for missing in missing_implied_permissions(store, app, name):
         asker = Requester.deploying(store, app.tenant, app.name, name)
         yield f"it wants to {missing.ask.description}; a new service would need `{missing.ask.command(asker)}`"
 

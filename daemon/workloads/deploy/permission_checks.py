@@ -25,7 +25,7 @@ from daemon.state.permissions import (
 )
 from daemon.state.tenants import Strictness, host_refusal
 from daemon.workloads.deploy.docker_socket import socket_advice
-from daemon.workloads.deploy.implied_permissions import implied_lacking
+from daemon.workloads.deploy.implied_permissions import missing_implied_permissions
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import UNCONFINED
@@ -65,7 +65,7 @@ def check_permissions(
         for ask in lacking:
             missing.append(f"service {name} wants to {ask.description}")
             allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
-        for missing_permission in implied_lacking(store, app, name):
+        for missing_permission in missing_implied_permissions(store, app, name):
             if not missing_permission.tolerated:
                 missing.append(f"service {name} wants to {missing_permission.ask.description}")
                 allowing.append((missing_permission.ask, asker, ""))

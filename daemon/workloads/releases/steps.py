@@ -42,10 +42,10 @@ def plan_steps(draft: Draft, app_id: str) -> None:
         mark_removing(draft, [service for service in retiring if _is_due(draft, service, release)])
     elif retiring:
         waiting = [services[name] for name in sorted(unstarted & services.keys())]
-        _make_way(draft, _in_the_way(draft, retiring, waiting), changing)
+        _remove_early(draft, _blocking_services(draft, retiring, waiting), changing)
 
 
-def _make_way(draft: Draft, leaving: Sequence[Service], changing: Sequence[Service]) -> None:
+def _remove_early(draft: Draft, leaving: Sequence[Service], changing: Sequence[Service]) -> None:
     """Removes services before the release has worked. Their routes and ports switch now, rather than disappear."""
     has_routes = any(service.transition.kept_http.routes for service in leaving)
     freed = {host_port(port) for service in leaving for port in service.transition.kept_ports}
@@ -108,7 +108,7 @@ def _is_due(draft: Draft, service: Service, release: Release) -> bool:
     return True
 
 
-def _in_the_way(draft: Draft, retiring: Sequence[Service], unstarted: Sequence[Service]) -> list[Service]:
+def _blocking_services(draft: Draft, retiring: Sequence[Service], unstarted: Sequence[Service]) -> list[Service]:
     """Returns the retiring services without whose end a new one cannot start."""
     free = [service for service in unstarted if service.image_digest and not service.stopped]
     free = [service for service in free if not waits_for(service, partial(sibling, draft, service), draft.tasks_of)]

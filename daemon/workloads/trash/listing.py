@@ -16,14 +16,14 @@ from proto.storage_pb2 import Claim, Trashed, VolumeSource
 from proto.trash_pb2 import TrashEntry
 from raft.store import Store
 from raft.view import caller_view, unfiltered, would_show
-from spec.volumes.trash import NEVER_UNIX_MS, Entry, is_meant, removal_id, whole_entry
+from spec.volumes.trash import NEVER_UNIX_MS, Entry, matches_id, removal_id, whole_entry
 
 
 def visible_entries(store: Store, is_admin: bool) -> list[Entry]:
     """Returns each entry once, the newest first. `is_admin`: the caller is an admin of the cluster."""
     found: dict[str, Entry] = {}
     for entry in [*all_entries(caller_view(store)), *(_unused_entries(store) if is_admin else ())]:
-        if not entry.is_going and (is_admin or not entry.volume.trash.foreign):
+        if not entry.is_being_deleted and (is_admin or not entry.volume.trash.foreign):
             found.setdefault(entry.id, entry)
     return [*found.values()]
 
@@ -35,7 +35,7 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
     entries = visible_entries(store, is_admin)
     found: dict[str, Entry] = {}
     for text in ids:
-        named = {entry.id: entry for entry in entries if is_meant(entry.id, text)}
+        named = {entry.id: entry for entry in entries if matches_id(entry.id, text)}
         if not named:
             of_name = [entry for entry in entries if text in (entry.origin, entry.volume.app)]
             hint = f"; the newest entry of that name is {of_name[0].id}" if of_name else ""
@@ -82,7 +82,7 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
     """Yields the folders that no volume uses. They keep their ids, by which a search or `volume adopt` finds them."""
     for node, data in unused_data.all_unused(store):
         find = data.find
-        intended = unused_data.meant_for(store, data)
+        intended = unused_data.intended_volume(store, data)
         volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
         while (
             taken := unfiltered(store).get(Volume, volume_id)

@@ -39,7 +39,7 @@ def plan_remove_entries(draft: Draft, ids: Sequence[str], is_admin: bool) -> lis
         if is_being_read(draft.store, entry):
             raise Refused(f"entry {entry.id} is being restored", Kind.NOT_POSSIBLE)
         if entry.is_whole:
-            within = (part for part in inner_entries(entry.volume) if not part.is_going)
+            within = (part for part in inner_entries(entry.volume) if not part.is_being_deleted)
             named |= {entry.id for entry in within if len(entries_with_id(draft.store, entry.id)) == 1}
         for same_entry in [entry, *entries_with_id(draft.store, entry.id)]:
             end_entry(draft, same_entry, Trashed.END_DELETED)
@@ -59,7 +59,7 @@ def has_work(store: Store) -> bool:
 def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
     """Takes all steps that the trash and anonymous volumes need."""
     store = draft.store
-    entries = [entry for entry in all_entries(store) if not entry.is_going]
+    entries = [entry for entry in all_entries(store) if not entry.is_being_deleted]
     evicted = {
         entry.id for entry in (*_over_bounds(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
     }

@@ -17,7 +17,7 @@ from proto.storage_pb2 import Trashed
 from proto.trash_pb2 import SECRET_CHOICE_RESTORE, RenameVolumeRequest, RestoredVolumes
 from raft.view import caller_view
 from spec.volumes.storage import MEMORY, full_name, volume_and_slots
-from spec.volumes.trash import Entry, in_trash, is_meant, whole_entry
+from spec.volumes.trash import Entry, in_trash, matches_id, whole_entry
 
 
 def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> RestoredVolumes:
@@ -85,7 +85,7 @@ def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     sources = {volume.meta.name: _as_entry(draft, volume) for volume in volumes if not in_trash(volume)}
     removed = [entry for entry in entries_of_app(store, *app) if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
     for entry in removed:  # the anonymous volumes that it had when it was stopped
-        if is_meant(entry.id, removed[0].id.partition("-")[0]):
+        if matches_id(entry.id, removed[0].id.partition("-")[0]):
             sources.setdefault(entry.name, entry)
     if not sources:
         raise Refused(f"there are no volumes of an app {old!r}", Kind.NOT_FOUND)

@@ -156,7 +156,7 @@ def settle(folder: Path) -> Settle:
         for number, each in enumerate(volumes):
             text += f"  s{number}: {{image: a, volumes: [{each}], x-fairway: {extension}}}\n"
         read = project.parse(text, "compose.yaml", folder, {}, project.Choices("app"))
-        with mounts.settle(read.spec, read.mounts, read.folder, known or {}) as settled:
+        with mounts.resolve_mounts(read.spec, read.mounts, read.folder, known or {}) as settled:
             return read.spec, settled
 
     return run

@@ -15,7 +15,7 @@ from daemon.node.identity.identity import Identity, Membership
 from daemon.node.identity.tls import NodeTls
 from daemon.node.ids import new_id
 from proto.process import clock
-from raft.link import Line
+from raft.link import TlsConnection
 from raft.member import Member, NotLeader, Peer, RaftSettings, Unavailable
 from raft.readiness import Readiness, Waker
 from raft.recovery import read_member
@@ -180,7 +180,7 @@ def run(request: pytest.FixtureRequest, tmp_path: Path, seed: int) -> Run:
 
 
 @pytest.mark.parametrize(
-    ("fake", "real"), [(FakeSystem, System), (FakeLine, Line), (FakeBell, Waker), (FakeReadiness, Readiness)]
+    ("fake", "real"), [(FakeSystem, System), (FakeLine, TlsConnection), (FakeBell, Waker), (FakeReadiness, Readiness)]
 )
 def test_fakes_have_the_real_signatures(fake: type, real: type) -> None:
     assert_same_signatures(fake, real)

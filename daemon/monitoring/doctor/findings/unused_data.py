@@ -21,7 +21,7 @@ def unused_findings(store: Store) -> Iterator[Finding]:
         volume = store.get(Volume, volume_id)
         yield shown_note("volumes", *unused_data.format_set_aside(full_name(volume) if volume else volume_id, found))
     for entry in all_entries(store):
-        if entry.record.cause == Trashed.CAUSE_DIVERGED and not entry.is_going:
+        if entry.record.cause == Trashed.CAUSE_DIVERGED and not entry.is_being_deleted:
             advice = f"to use them: `{undo_command(entry.id)}`; to delete them: `fairway trash rm {entry.id}`"
             message = f"other data of volume {entry.origin} were set aside, and stay in the trash until you decide"
             note = shown_note("volumes", message, advice_on(entry.volume, advice))
@@ -29,7 +29,7 @@ def unused_findings(store: Store) -> Iterator[Finding]:
             yield note
     folders: dict[str, list[str]] = {}
     for node, data in unused_data.all_unused(store):
-        if unused_data.meant_for(store, data) is None:
+        if unused_data.intended_volume(store, data) is None:
             name = f"{data.app}/{data.name}".lstrip("/") or "an unknown volume"
             folders.setdefault(node.meta.name, []).append(f"{name} in {data.path}")
     for host, names in folders.items():

@@ -142,11 +142,11 @@ def _deadline() -> datetime.datetime:
     return datetime.datetime.now() + datetime.timedelta(seconds=STEP_S_MAX)  # noqa: TID251
 
 
-def _find_challenge(authorization: Any, word: str) -> Any:
+def _find_challenge(authorization: Any, challenge_type: str) -> Any:
     for challenge in authorization.challenges:
-        if challenge.chall.to_partial_json()["type"] == word:
+        if challenge.chall.to_partial_json()["type"] == challenge_type:
             return challenge
-    raise Refused(f"the ACME server does not offer {word}", Kind.NOT_POSSIBLE)
+    raise Refused(f"the ACME server does not offer {challenge_type}", Kind.NOT_POSSIBLE)
 
 
 def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key: bytes) -> None:

@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.process.grpc_trio import call
 from raft.errors import MemberFault
-from raft.recovery import StoredMember, begin_anew, keep_copy, read_member
+from raft.recovery import StoredMember, keep_copy, read_member, start_new_log
 from raft.settings import Peer
 
 logger = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ class Survivor:
                 Kind.CONFLICT,
             )
         keep_copy(self.folder, self.kept)
-        begin_anew(self.folder, self.me, stored.store, stored.last_index, stored.term, self.now_unix_ms)
+        start_new_log(self.folder, self.me, stored.store, stored.last_index, stored.term, self.now_unix_ms)
         logger.warning("this member goes on as the only voter; the state as it was is in %s", self.kept)
 
 

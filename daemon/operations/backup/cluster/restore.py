@@ -45,7 +45,7 @@ from proto.rules.addresses import host_port_text
 from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
-from raft.recovery import begin_anew
+from raft.recovery import start_new_log
 from raft.settings import Peer
 from raft.snapshot import Snapshot
 from raft.store import Store
@@ -70,7 +70,7 @@ class Restored:
         membership = self.identity.membership
         me = Peer(membership.node_id, membership.address, self.config.raft.port)
         folder = self.config.host.state_folder / "raft"
-        begin_anew(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
+        start_new_log(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
         self.identity.save()
         certificate = load_certificate(self.reply.operator_certificate_pem)
         name = parse_peer(certificate_der(certificate), membership.cluster_id).name

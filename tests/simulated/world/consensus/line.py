@@ -15,7 +15,7 @@ from tests.simulated.world.wires.tcp import CLOSED, Dial, End, Owner
 
 
 class FakeLine(Descriptor):
-    """Stands for `trio.SocketStream` before the handshake, and for `raft.link.Line` after it."""
+    """Stands for `trio.SocketStream` before the handshake, and for `raft.link.TlsConnection` after it."""
 
     def __init__(self, end: End) -> None:
         super().__init__()

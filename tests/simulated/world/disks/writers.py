@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from daemon.agent.tasks.volumes import FENCE_VARIABLE
 from runtime.model import BindMount
-from storage.volume_import import BESIDE
+from storage.volume_import import STAGING_NAME
 
 if TYPE_CHECKING:
     from tests.simulated.world.containerd.container import Container
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 RECORDS = "records"
 WRITE_S = 0.25
-_IMPORT = re.compile(rf"/({re.escape(BESIDE)}|\.removing-import-\w+)/")
+_IMPORT = re.compile(rf"/({re.escape(STAGING_NAME)}|\.removing-import-\w+)/")
 
 
 class Record(NamedTuple):
@@ -59,7 +59,7 @@ class Writers:
 
     def moved(self, container: Container, source: Path) -> Path:
         """Where a mounted folder is now. A restore renames the new data while its task has them."""
-        for volume_id, folder in self._folders.get(container, {}).items() if BESIDE in source.parts else ():
+        for volume_id, folder in self._folders.get(container, {}).items() if STAGING_NAME in source.parts else ():
             if volume_id in source.parts:
                 return Path(f"/proc/self/fd/{folder}")
         return source
@@ -93,7 +93,7 @@ class Writers:
         self._simulation.later(WRITE_S, lambda: self._write(container))
 
     def _is_staged(self, container: Container) -> bool:
-        return any(BESIDE in each.parts for each in self.sources(container).values())
+        return any(STAGING_NAME in each.parts for each in self.sources(container).values())
 
     def _close(self, container: Container) -> None:
         for folder in self._folders.pop(container, {}).values():
