@@ -38,11 +38,11 @@ class ContainerdImage:
     """
 
     def __init__(self, text: str, socket: str, namespace: str) -> None:
-        self._asked = f"load the image {text}"
+        self._operation = f"load the image {text}"
         self._socket = socket
         self._metadata = (("containerd-namespace", namespace),)
         if not Path(socket).exists():
-            raise CommandFailed(self._asked, f"there is no containerd at {socket}")
+            raise CommandFailed(self._operation, f"there is no containerd at {socket}")
         options = [("grpc.max_receive_message_length", MESSAGE_BYTES_MAX)]
         self._channel = grpc.insecure_channel(f"unix:{socket}", options=options)
         try:
@@ -101,7 +101,7 @@ class ContainerdImage:
                 found: api.Image = image
                 return found
         raise CommandFailed(
-            self._asked,
+            self._operation,
             f"there is no image {text} in the namespace {namespace} of the containerd at "
             f"{self._socket}; `ctr -n {namespace} images ls` lists them, and --namespace names another",
         )
@@ -112,14 +112,14 @@ class ContainerdImage:
             entry_platform = entry.get("platform") or {}
             if entry_platform.get("os", "linux") == "linux" and entry_platform.get("architecture", wanted) == wanted:
                 return entry
-        raise CommandFailed(self._asked, f"the image is not for linux/{wanted}, which this machine is")
+        raise CommandFailed(self._operation, f"the image is not for linux/{wanted}, which this machine is")
 
     def _document(self, digest: str) -> dict[str, Any]:
         data = b""
         for chunk in self._read(digest):
             data += chunk
             if len(data) > DOCUMENT_BYTES_MAX:
-                raise CommandFailed(self._asked, f"{digest} is larger than a manifest may be")
+                raise CommandFailed(self._operation, f"{digest} is larger than a manifest may be")
         document: dict[str, Any] = json.loads(data)
         return document
 
@@ -143,7 +143,7 @@ class ContainerdImage:
             message += ": containerd has the image in part only; pull it there for this platform"
         elif user_id() != 0:
             message += " (containerd answers root)"
-        return CommandFailed(self._asked, f"containerd at {self._socket}: {message}")
+        return CommandFailed(self._operation, f"containerd at {self._socket}: {message}")
 
 
 def _member(name: str, data: bytes) -> Iterator[bytes]:

@@ -109,7 +109,7 @@ def render(text: str, values: Values, escape: Callable[[str], str]) -> str:
 
 def _evaluated(parser: _Parser, values: Values) -> str:
     try:
-        return str(parser.whole()(values))
+        return str(parser.parse()(values))
     except (TypeError, AttributeError) as error:
         raise TemplateError("a function has the wrong number or kind of arguments") from error
 
@@ -120,10 +120,10 @@ def placeholders_in(text: str) -> frozenset[str]:
         return frozenset()
     parser = _Parser(text, Budget())
     try:
-        parser.whole()
+        parser.parse()
     except TemplateError:
         return frozenset()
-    return frozenset(name for name in PLACEHOLDERS if any(word.startswith(name) for word in parser.words))
+    return frozenset(name for name in PLACEHOLDERS if any(lexeme.startswith(name) for lexeme in parser.tokens))
 
 
 def _mentions_placeholder(text: str, budget: Budget) -> bool:
@@ -149,10 +149,10 @@ class _Parser:
         self._budget = budget
         self._known = known
         self._escape = escape
-        self.words: list[str] = []  # all tokens read so far
+        self.tokens: list[str] = []  # all tokens read so far
         self._pieces = self._split(text)
 
-    def whole(self) -> _Expression:
+    def parse(self) -> _Expression:
         body, ending = self._block(0)
         if ending:
             raise TemplateError(f"{ending[0]} has no if")
@@ -180,7 +180,7 @@ class _Parser:
                 tokens.append(match[1])
                 position = match.end()
             trims = tokens.pop() == "-}}"
-            self.words += tokens
+            self.tokens += tokens
             if not (len(tokens) == 1 and tokens[0].startswith("/*")):
                 yield tokens
 
@@ -220,14 +220,14 @@ def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Bud
     found: list[_Expression] = []
     stages: list[list[list[str]]] = [[]]  # each is a list of operands, each of which is a list of tokens
     depth = 0
-    for word in tokens:
+    for lexeme in tokens:
         if depth:
-            stages[-1][-1].append(word)
-        elif word == "|":
+            stages[-1][-1].append(lexeme)
+        elif lexeme == "|":
             stages.append([])
         else:
-            stages[-1].append([word])
-        depth += (word == "(") - (word == ")")
+            stages[-1].append([lexeme])
+        depth += (lexeme == "(") - (lexeme == ")")
     level += len(stages)
     if level > NESTING_LEVELS_MAX:
         raise TemplateError(f"it is nested more than {NESTING_LEVELS_MAX} levels deep")
@@ -246,22 +246,22 @@ def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Bud
 
 
 def _operand(tokens: list[str], level: int, known: Collection[str], budget: Budget) -> _Expression:
-    word = tokens[0]
-    if word == "(":
+    lexeme = tokens[0]
+    if lexeme == "(":
         return _pipeline(tokens[1:-1], level, known, budget)
-    if word in known:
-        return operator.itemgetter(word)
-    if LABELS in known and word.startswith(f"{LABELS}."):
-        return lambda values: _label(values[LABELS], word.removeprefix(f"{LABELS}."))
-    if word.startswith("`"):
-        return _constant(word[1:-1])
-    if word.startswith('"') or word in ("true", "false") or re.fullmatch(r"[0-9]{1,9}", word):
+    if lexeme in known:
+        return operator.itemgetter(lexeme)
+    if LABELS in known and lexeme.startswith(f"{LABELS}."):
+        return lambda values: _label(values[LABELS], lexeme.removeprefix(f"{LABELS}."))
+    if lexeme.startswith("`"):
+        return _constant(lexeme[1:-1])
+    if lexeme.startswith('"') or lexeme in ("true", "false") or re.fullmatch(r"[0-9]{1,9}", lexeme):
         try:
-            return _constant(json.loads(word))
+            return _constant(json.loads(lexeme))
         except ValueError as error:
             raise TemplateError("a literal has a form that Fairway does not know") from error
     placeholder = "a placeholder of Swarm" if known is PLACEHOLDERS else f"one of {', '.join(known)}"
-    raise TemplateError(f"{word[:60]} is not {placeholder if word[0] == '.' else 'a function that Fairway knows'}")
+    raise TemplateError(f"{lexeme[:60]} is not {placeholder if lexeme[0] == '.' else 'a function that Fairway knows'}")
 
 
 def _constant(value: object) -> _Expression:

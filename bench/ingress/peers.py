@@ -17,7 +17,7 @@ from daemon.node.identity.certificates import CertificateAuthority
 from lab import conda_programs, debian_packages
 from lab.images import base_root
 from lab.oci_archive import RootFilesystem
-from net.proxy.forwarded import TOLD
+from net.proxy.forwarded import CLIENT_HEADERS
 from net.proxy.syntax import Json, extension, http_filter, socket_address
 from proto.process import clock
 
@@ -196,17 +196,17 @@ def peer_command(name: str, port: int, backend: str, folder: Path) -> list[str]:
         return [*from_debian("usr/sbin/nginx"), "-e", "stderr", "-c", str(file)]
     if name == "haproxy":
         return [*from_debian("usr/sbin/haproxy"), "-db", "-f", str(file)]
-    alone = ["env", "-i", "GOMAXPROCS=1", f"HOME={folder}"]  # or it would follow HTTP_PROXY
+    clean_env = ["env", "-i", "GOMAXPROCS=1", f"HOME={folder}"]  # or it would follow HTTP_PROXY
     if name == "traefik":
-        return [*alone, str(conda_programs.program("traefik")), f"--configfile={file}"]
-    return [*alone, *from_debian("usr/bin/caddy"), "run", "--adapter", "caddyfile", "--config", str(file)]
+        return [*clean_env, str(conda_programs.program("traefik")), f"--configfile={file}"]
+    return [*clean_env, *from_debian("usr/bin/caddy"), "run", "--adapter", "caddyfile", "--config", str(file)]
 
 
 def _envoy_manager(*, plus: bool) -> Json:
     route: Json = {"match": {"prefix": "/"}, "route": {"cluster": "tasks", "timeout": "0s"}}
     settings: Json = {"stream_idle_timeout": "0s"}
     if plus:
-        route |= {"stat_prefix": "route", "request_headers_to_add": TOLD}
+        route |= {"stat_prefix": "route", "request_headers_to_add": CLIENT_HEADERS}
         route["route"]["retry_policy"] = {"retry_on": "connect-failure,refused-stream", "num_retries": 2}
         settings = {"stream_idle_timeout": "60s", "request_headers_timeout": "10s"}
         settings |= {"use_remote_address": True, "skip_xff_append": True}

@@ -21,7 +21,7 @@ class Docker:
     """Queries the daemon at a URL like "unix:///path". Errors are raised as CommandFailed for `operation`."""
 
     def __init__(self, url: str, operation: str) -> None:
-        self._asked = operation
+        self._operation = operation
         scheme, separator, path = url.partition("://")
         if separator and scheme != "unix":
             forward = "ssh -nNT -L /tmp/docker.sock:/var/run/docker.sock HOST"
@@ -41,23 +41,23 @@ class Docker:
                 return None
             if len(body) > ANSWER_BYTES_MAX:
                 raise CommandFailed(
-                    self._asked, f"Docker's answer to {path} is larger than {ANSWER_BYTES_MAX >> 20} MiB"
+                    self._operation, f"Docker's answer to {path} is larger than {ANSWER_BYTES_MAX >> 20} MiB"
                 )
             answer = json.loads(body)
         except FileNotFoundError:
             message = f"there is no {self.path}; name Docker's socket by --docker-host unix:///PATH"
-            raise CommandFailed(self._asked, message, EXIT_UNREACHABLE) from None
+            raise CommandFailed(self._operation, message, EXIT_UNREACHABLE) from None
         except PermissionError:
             message = f"you may not use {self.path}: run this as root, or as a member of the group docker"
-            raise CommandFailed(self._asked, message, EXIT_UNREACHABLE) from None
+            raise CommandFailed(self._operation, message, EXIT_UNREACHABLE) from None
         except (OSError, http.client.HTTPException, ValueError) as error:
             message = f"no Docker answers at {self.path}: {error or type(error).__name__}"
-            raise CommandFailed(self._asked, message, EXIT_UNREACHABLE) from error
+            raise CommandFailed(self._operation, message, EXIT_UNREACHABLE) from error
         finally:
             connection.close()
         if response.status != http.client.OK:
             reason = answer.get("message") if isinstance(answer, dict) else ""
-            raise CommandFailed(self._asked, f"Docker refuses {path}: {reason or response.status}")
+            raise CommandFailed(self._operation, f"Docker refuses {path}: {reason or response.status}")
         return answer
 
 

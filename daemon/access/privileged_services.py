@@ -47,9 +47,9 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
     services = [(change.before, change.after) for change in changes if isinstance(change.after, objects.Service)]
     apps: dict[str, dict[str, objects.ServiceSpec]] = {}
     for _, after in services:
-        asker = _asker(after)
+        requester = _asker(after)
         if after.app not in apps:
-            apps[after.app] = dict(deployed_specs(store, asker))
+            apps[after.app] = dict(deployed_specs(store, requester))
         apps[after.app][after.meta.name] = after.spec
     for before, after in services:
         known = before if isinstance(before, objects.Service) else None
@@ -76,21 +76,23 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
     """Raises Refused unless the caller may enter the task by exec, cp, port-forward or a debug container."""
     if rights.is_admin:
         return
-    asker = replace(Requester.of(task), scope=DELEGATED_SCOPE)
-    tasks = store.table(objects.Task).by("app", (asker.tenant, asker.app))
+    requester = replace(Requester.of(task), scope=DELEGATED_SCOPE)
+    tasks = store.table(objects.Task).by("app", (requester.tenant, requester.app))
     owner = store.get(objects.Task, task.shares_with)
     beside = [other for other in tasks if other.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
     specs = {other.service: spec_of(other) for other in filter(None, (*beside, owner, task))}
-    powers = list(_requirements(store, asker, spec_of(task), specs))
+    powers = list(_requirements(store, requester, spec_of(task), specs))
     if (
         debug
         and not spec_of(task).container.privileged
         and any(spec.container.host_processes for spec in specs.values())
     ):
-        powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), asker))
+        powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), requester))
     node = store.get(objects.Node, task.node_id) or objects.Node()
     permissions = permissions_of(store)
-    missing = [(ask, who) for ask, who in powers if denied_on_node(node, [ask], who, permissions)]
+    missing = [
+        (host_access, who) for host_access, who in powers if denied_on_node(node, [host_access], who, permissions)
+    ]
     _refuse(rights, f"enter {task.app}/{task.meta.name}", missing)
 
 
@@ -130,9 +132,9 @@ def _names(services: Sequence[objects.Service]) -> str:
 
 
 def _needs_permission(store: Store, service: objects.Service) -> bool:
-    asker = Requester(service.meta.tenant, service.app, service.meta.name, strict=True)
-    asked = [ask for ask in required_access(service.spec.container) if ask.kind in LIMITED]
-    return all(denied_on_node(node, asked, asker, permissions_of(store)) for node in store.table(objects.Node))
+    requester = Requester(service.meta.tenant, service.app, service.meta.name, strict=True)
+    asked = [host_access for host_access in required_access(service.spec.container) if host_access.kind in LIMITED]
+    return all(denied_on_node(node, asked, requester, permissions_of(store)) for node in store.table(objects.Node))
 
 
 def _asker(service: objects.Service) -> Requester:
@@ -148,40 +150,44 @@ def _what_runs(service: objects.Service) -> tuple[str, objects.ServiceSpec]:
     return service.image_digest, spec
 
 
-def _requirements(store: Store, asker: Requester, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Requirement]:
+def _requirements(store: Store, requester: Requester, spec: objects.ServiceSpec, specs: Specs) -> Iterator[Requirement]:
     """Yields the permissions that a service needs, and those of services that share its processes (/proc/PID/root)."""
-    for ask in (
+    for host_access in (
         *required_and_optional_access(spec.container),
-        *implied_access(store, isolated_tenant(store, asker.tenant), spec, specs),
+        *implied_access(store, isolated_tenant(store, requester.tenant), spec, specs),
     ):
-        yield ask, asker
-    owners = {asker.service, spec.container.sharing.processes} - {""}
+        yield host_access, requester
+    owners = {requester.service, spec.container.sharing.processes} - {""}
     for name, other in sorted(specs.items()):
-        if name != asker.service and (name in owners or other.container.sharing.processes in owners):
-            for ask in required_and_optional_access(other.container):
+        if name != requester.service and (name in owners or other.container.sharing.processes in owners):
+            for host_access in required_and_optional_access(other.container):
                 yield (
-                    replace(ask, why=f"by way of {name}"),
-                    replace(asker, service=permission_service_name(name, other)),
+                    replace(host_access, why=f"by way of {name}"),
+                    replace(requester, service=permission_service_name(name, other)),
                 )
 
 
 def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -> list[Requirement]:
     """Returns the undelegated permissions on any host that the scheduler, which counts all permissions, may choose."""
-    asker = _asker(service)
+    requester = _asker(service)
     spec = service.spec
-    powers = list(_requirements(store, asker, spec, specs))
+    powers = list(_requirements(store, requester, spec, specs))
     if not powers:
         return []
     permissions = permissions_of(store)
     needed = constraints.parse_all(spec.constraints)
-    placed_as = replace(Requester.deploying(store, asker.tenant, asker.app, asker.service), strict=False)
+    placed_as = replace(Requester.deploying(store, requester.tenant, requester.app, requester.service), strict=False)
     nodes = [
         node
         for node in store.table(objects.Node)
-        if constraints.unfit_reason(needed, asker.tenant, node) is None
+        if constraints.unfit_reason(needed, requester.tenant, node) is None
         and not denied_on_node(node, required_access(spec.container), placed_as, permissions)
     ] or [objects.Node()]
-    return [(ask, who) for ask, who in powers if any(denied_on_node(node, [ask], who, permissions) for node in nodes)]
+    return [
+        (host_access, who)
+        for host_access, who in powers
+        if any(denied_on_node(node, [host_access], who, permissions) for node in nodes)
+    ]
 
 
 def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Requirement]:
@@ -189,17 +195,20 @@ def _addresses(store: Store, before: objects.Service | None, after: objects.Serv
     if isolated_tenant(store, after.meta.tenant) is not None:
         return []
     had = before.spec.floating_addresses if before is not None else ()
-    asker = _asker(after)
+    requester = _asker(after)
     asked = [HostAccess(ADDRESS, address) for address in after.spec.floating_addresses if address not in had]
-    return [(ask, asker) for ask in denied_on_node(objects.Node(), asked, asker, permissions_of(store))]
+    return [
+        (host_access, requester)
+        for host_access in denied_on_node(objects.Node(), asked, requester, permissions_of(store))
+    ]
 
 
 def _refuse(rights: Rights, what: str, missing: Sequence[Requirement]) -> None:
     if missing:
         lines = [
             f"{rights.actor} may not {what}, since that would let them:",
-            *dict.fromkeys(f"  {ask.description}" for ask, _ in missing),
+            *dict.fromkeys(f"  {host_access.description}" for host_access, _ in missing),
             "an admin who trusts them with this runs:",
-            *dict.fromkeys(f"  {ask.command(asker)}" for ask, asker in missing),
+            *dict.fromkeys(f"  {host_access.command(requester)}" for host_access, requester in missing),
         ]
         raise Refused("\n".join(lines), Kind.DENIED)

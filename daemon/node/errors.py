@@ -34,7 +34,7 @@ class Refused(Exception):
 
 
 @contextlib.contextmanager
-def with_key_path(path: Path) -> Iterator[None]:
+def refusals_at(path: Path) -> Iterator[None]:
     """Attaches `path` to any refusal raised in the block that has no path yet."""
     try:
         yield

@@ -94,7 +94,7 @@ class Machine:
         return Programs(self._config.host.state_folder, self._config.host.run_folder)
 
     async def run_hook(self, hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds: float) -> str:
-        """Raises HookFailed."""
+        """Runs a hook and returns its output. Raises HookFailed."""
         return await run_hook(hook, arguments, variables, seconds)
 
     def versions(self) -> Versions:

@@ -23,14 +23,14 @@ def limited_refusal(store: Store, tenant: str, url: str, address: str) -> str:
     if not tenant_refusal(store, address):
         return ""
     problem = f"{address} belongs to the cluster, and others than admins deploy in tenant {tenant}"
-    asker = permissions.Requester(tenant, "", "", strict=True)
-    return address_problem(address) or _unless_allowed(store, asker, url, problem)
+    requester = permissions.Requester(tenant, "", "", strict=True)
+    return address_problem(address) or _unless_allowed(store, requester, url, problem)
 
 
-def _unless_allowed(store: Store, asker: permissions.Requester, url: str, problem: str) -> str:
-    ask = permissions.HostAccess(permissions.LOG_RECEIVER, origin_of(url))
-    if permissions.denied_access([ask], asker, "", None, permissions.permissions_of(store)):
-        return f"{problem}; allow it with `fairway allow log-receiver {ask.value}`"
+def _unless_allowed(store: Store, requester: permissions.Requester, url: str, problem: str) -> str:
+    access = permissions.HostAccess(permissions.LOG_RECEIVER, origin_of(url))
+    if permissions.denied_access([access], requester, "", None, permissions.permissions_of(store)):
+        return f"{problem}; allow it with `fairway allow log-receiver {access.value}`"
     return ""
 
 

@@ -13,8 +13,8 @@ def has_export(service: objects.Service) -> bool:
     return service.spec.HasField("export")
 
 
-def may_export(store: Store, asker: Requester) -> bool:
-    return not denied_access([HostAccess(EXPORT)], asker, "", None, permissions_of(store))
+def may_export(store: Store, requester: Requester) -> bool:
+    return not denied_access([HostAccess(EXPORT)], requester, "", None, permissions_of(store))
 
 
 def export_of(store: Store, service: objects.Service) -> ExportSpec | None:

@@ -123,22 +123,22 @@ class HostAccess:
             EXPORT: "be exported to other regions",
         }[self.kind] + (f", {self.why}" if self.why else "")
 
-    def command(self, asker: Requester, node: str = "") -> str:
+    def command(self, requester: Requester, node: str = "") -> str:
         """Returns the command that allows this access, ready to paste into a shell."""
         if self.ceiling:
-            return f"fairway tenant update {asker.tenant} {self.ceiling}"
-        target = f"{asker.app}/{asker.service}"
+            return f"fairway tenant update {requester.tenant} {self.ceiling}"
+        target = f"{requester.app}/{requester.service}"
         parts = ["fairway", "allow", KIND_NAMES[self.kind]]
         if self.kind in PATHS:
             parts.append(shlex.quote(self.value))
             parts += ["--read-only"] if self.kind == MOUNT and not self.writable else []
-            parts += ["--app", asker.app]  # whose services often share one
+            parts += ["--app", requester.app]  # whose services often share one
         elif self.kind in WITH_VALUE:
             parts += [shlex.quote(self.value), "--app", target]
         else:
             parts.append(target)
-        if asker.is_strict or asker.tenant != DEFAULT_TENANT:
-            parts += ["--tenant", asker.tenant]
+        if requester.is_strict or requester.tenant != DEFAULT_TENANT:
+            parts += ["--tenant", requester.tenant]
         return " ".join([*parts, *(["--host", node] if node else [])])
 
 
@@ -215,34 +215,34 @@ def confines(cluster: objects.Cluster) -> bool:
 
 def denied_access(
     asked: Iterable[HostAccess],
-    asker: Requester,
+    requester: Requester,
     node_id: str,
     own: objects.HostPermissions | None,
     permissions: Iterable[Permission],
 ) -> list[HostAccess]:
     """Returns the items of `asked` that a host does not allow. `own` is what its configuration allows; if None, the
     host has not reported that, and is left to check for itself whatever it could allow."""
-    here = [permission for permission in permissions if applies(permission, asker, node_id)]
-    own = own if asker.scope == ANY_SCOPE else objects.HostPermissions()
-    return [ask for ask in asked if not _is_allowed(ask, own, here, asker.is_strict)]
+    here = [permission for permission in permissions if applies(permission, requester, node_id)]
+    own = own if requester.scope == ANY_SCOPE else objects.HostPermissions()
+    return [access for access in asked if not _is_allowed(access, own, here, requester.is_strict)]
 
 
 def denied_on_node(
-    node: objects.Node, asked: Iterable[HostAccess], asker: Requester, permissions: Iterable[Permission]
+    node: objects.Node, asked: Iterable[HostAccess], requester: Requester, permissions: Iterable[Permission]
 ) -> list[HostAccess]:
     """Calls `denied_access` with the permissions that the host has reported."""
     own = node.description.permissions if node.description.HasField("permissions") else None
-    return denied_access(asked, asker, node.meta.id, own, permissions)
+    return denied_access(asked, requester, node.meta.id, own, permissions)
 
 
-def applies(permission: Permission, asker: Requester, node_id: str) -> bool:
+def applies(permission: Permission, requester: Requester, node_id: str) -> bool:
     """Returns whether the permission applies to tasks of that service on that host."""
     return (
         permission.node_id in ("", node_id)
-        and (permission.tenant == asker.tenant if permission.tenant else asker.scope == ANY_SCOPE)
-        and (permission.delegated or asker.scope != DELEGATED_SCOPE)
-        and permission.app in ("", asker.app)
-        and permission.service in ("", asker.service)
+        and (permission.tenant == requester.tenant if permission.tenant else requester.scope == ANY_SCOPE)
+        and (permission.delegated or requester.scope != DELEGATED_SCOPE)
+        and permission.app in ("", requester.app)
+        and permission.service in ("", requester.service)
     )
 
 
@@ -272,28 +272,30 @@ def required_and_optional_access(spec: objects.ContainerSpec) -> tuple[HostAcces
     return (*required_access(spec), *sockets)
 
 
-def _is_allowed(ask: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
-    same = [permission for permission in here if permission.kind == ask.kind]
-    if ask.kind in LIMITED and not strict and not any(permission.limit for permission in same):
+def _is_allowed(access: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
+    same = [permission for permission in here if permission.kind == access.kind]
+    if access.kind in LIMITED and not strict and not any(permission.limit for permission in same):
         return True
-    if any(not permission.limit and _covers(permission, ask) for permission in same):
+    if any(not permission.limit and _covers(permission, access) for permission in same):
         return True
     if own is None:
-        return ask.kind in (*PATHS, HOST_NETWORK)
-    if ask.kind == HOST_NETWORK:
+        return access.kind in (*PATHS, HOST_NETWORK)
+    if access.kind == HOST_NETWORK:
         return own.host_network
-    paths = own.mounts if ask.kind == MOUNT else own.devices if ask.kind == DEVICE else ()
-    return any(is_below(ask.value, path) for path in paths)
+    paths = own.mounts if access.kind == MOUNT else own.devices if access.kind == DEVICE else ()
+    return any(is_below(access.value, path) for path in paths)
 
 
-def _covers(permission: Permission, ask: HostAccess) -> bool:
+def _covers(permission: Permission, access: HostAccess) -> bool:
     if permission.kind in PATHS:
-        return is_below(ask.value, permission.value) and not (permission.read_only and ask.writable)
+        return is_below(access.value, permission.value) and not (permission.read_only and access.writable)
     if permission.kind == ADDRESS:
-        return ipaddress.ip_address(ask.value) in ipaddress.ip_network(permission.value)
+        return ipaddress.ip_address(access.value) in ipaddress.ip_network(permission.value)
     if permission.kind == LOG_RECEIVER:
-        return permission.value == ask.value or (ask.value.startswith("/") and is_below(ask.value, permission.value))
-    return permission.kind != CAPABILITY or permission.value in (ask.value, ALL_CAPABILITIES)
+        return permission.value == access.value or (
+            access.value.startswith("/") and is_below(access.value, permission.value)
+        )
+    return permission.kind != CAPABILITY or permission.value in (access.value, ALL_CAPABILITIES)
 
 
 def clean_path(path: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from daemon.node.errors import Kind, Refused, with_key_path
+from daemon.node.errors import Kind, Refused, refusals_at
 from daemon.state.domains import Domains
 from daemon.state.host_listeners import listener_at, program_of
 from daemon.state.route_ca import route_ca_problem
@@ -124,14 +124,14 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     if publishing and routed:
         whose = next((f"app {service.app}" for service in routed if _is_named(store, service)), "another app")
         name = next(name for name in sorted(specs) if any(_port_conflicts({name: specs[name]})))
-        with with_key_path(("services", name, "ports")):
+        with refusals_at(("services", name, "ports")):
             raise Refused(
                 f"{publishing}, which the routes of {whose} need; give it a route instead (x-fairway.http)",
                 Kind.CONFLICT,
             )
     if not routes:
         return
-    with with_key_path(route_path(min(name for name in specs if specs[name].http.routes), 0)):
+    with refusals_at(route_path(min(name for name in specs if specs[name].http.routes), 0)):
         for taken in (
             message
             for other in others
@@ -205,12 +205,12 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
     for service in sorted(specs):
         for index, route in enumerate(specs[service].http.routes):
             where, path = f"route {service}/{route_name(route, index)}", route_path(service, index)
-            with with_key_path((*path, "tls")):
+            with refusals_at((*path, "tls")):
                 _check_issuer(store, tenant, route, where)
             for number, host in enumerate(hosts_of(route)):
-                with with_key_path((*path, "hosts", number)):
+                with refusals_at((*path, "hosts", number)):
                     check_host(service, route, host, where)
-                with with_key_path((*path, "tls")):
+                with refusals_at((*path, "tls")):
                     if route.HasField("tls") and sources.get(host, tls_source(route)) != tls_source(route):
                         raise Refused(
                             f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT

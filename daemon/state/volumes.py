@@ -80,7 +80,7 @@ def key_in_file(volume: objects.Volume, services: Iterable[objects.Service]) -> 
 def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
     if volume.search.restored:
-        check_found(volume)
+        check_data_not_missing(volume)
     if why := host_refusal(node, volume.meta.tenant):
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {why}", Kind.NOT_POSSIBLE)
     if not needs_claim(volume):
@@ -120,7 +120,7 @@ def leave_host(volume: objects.Volume) -> objects.Volume:
     return volume
 
 
-def check_found(volume: objects.Volume) -> None:
+def check_data_not_missing(volume: objects.Volume) -> None:
     """Raises Refused (NOT_POSSIBLE) while its data are missing."""
     if volume.HasField("search"):
         name = full_name(volume)

@@ -10,7 +10,7 @@ import ipaddress
 from net.addresses import DOCKER_DNS_ADDRESS, PEER_DNS_ADDRESS, ipv4_of
 from net.conntrack.entries import Entry, forget_where
 from net.desired_changes import DesiredIndex
-from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, World
+from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, PolicyEvaluator
 from net.firewall.policy_sets import PolicyElements
 from net.model import CROSSING_PORT, MESH_OUT_PORT, DesiredNetwork
 from net.policy import PROTOCOLS
@@ -34,7 +34,7 @@ class Parties:
         self._hosts |= {desired.local.address, *desired.local.other_addresses}
         self._partial = desired.local.partial
         self._services = policies.frontends
-        self._world = World(policies.policies, index.networks, desired.config.trusted_cidrs)
+        self._world = PolicyEvaluator(policies.policies, index.networks, desired.config.trusted_cidrs)
         self._judged: dict[tuple[str, str, str, int, int], bool] = {}  # most connections differ in a client's port only
 
     def forbidden(self, entry: Entry) -> bool:

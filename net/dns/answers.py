@@ -117,10 +117,10 @@ class Answers:
         with self._lock:
             ready = self.ready
             try:
-                asker = self._names.asker(address)
+                client = self._names.asker(address)
             except Exception:  # it would end the thread that answers everybody; `answer` raises it for this asker alone
                 return ready, None
-            return ready, ready.of_asker.setdefault(asker, {}) if isinstance(asker, DnsClient) else None
+            return ready, ready.of_asker.setdefault(client, {}) if isinstance(client, DnsClient) else None
 
     def reach_of(self, service_id: str) -> frozenset[str]:
         with self._lock:
@@ -136,17 +136,19 @@ class Answers:
         if (code := _unacceptable(query)) is not None:
             return (message.write_response(query, code, authoritative=False)[2:],)
         with self._lock:
-            asker = self._names.asker(address)
+            client = self._names.asker(address)
             may_keep = not tcp and len(data) <= READY_QUERY_BYTES_MAX
-            if isinstance(asker, DnsClient) and asker.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
-                asker = replace(asker, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
+            if isinstance(client, DnsClient) and client.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
+                client = replace(client, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
                 may_keep = False  # each of these queries must be seen
-            resolution = self._names.resolve(query.name, query.kind, asker)
-            if resolution.outcome is Outcome.FOREIGN and isinstance(asker, DnsClient) and asker.closed:
+            resolution = self._names.resolve(query.name, query.kind, client)
+            if resolution.outcome is Outcome.FOREIGN and isinstance(client, DnsClient) and client.closed:
                 resolution = Resolution(Outcome.MISSING)
             bytes_max = message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max
             if resolution.outcome is Outcome.FOREIGN:
-                servers, tenant = (asker.servers, asker.isolated_tenant) if isinstance(asker, DnsClient) else ((), "")
+                servers, tenant = (
+                    (client.servers, client.isolated_tenant) if isinstance(client, DnsClient) else ((), "")
+                )
                 fallback = (
                     data[:2] + self._packets(query, resolution.otherwise, bytes_max)[0] if resolution.otherwise else b""
                 )
@@ -154,13 +156,13 @@ class Answers:
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)
-            if isinstance(asker, DnsClient) and may_keep:
-                self._keep(asker, data[2:], packets)
+            if isinstance(client, DnsClient) and may_keep:
+                self._keep(client, data[2:], packets)
             return packets
 
-    def _keep(self, asker: DnsClient, key: bytes, packets: Packets) -> None:
+    def _keep(self, client: DnsClient, key: bytes, packets: Packets) -> None:
         ready = self.ready
-        ready.of_asker.setdefault(asker, {})[key] = packets
+        ready.of_asker.setdefault(client, {})[key] = packets
         ready.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES
         if ready.size_bytes > READY_BYTES_MAX:
             self.ready = Ready()

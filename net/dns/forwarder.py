@@ -108,14 +108,14 @@ class Upstream:
             return self._stale_answer(passed, stale)
         return self._failure(passed) if self._cache.has_failed(key, now) else None
 
-    async def ask(self, passed: ForwardedQuery, asker: str) -> bytes:
+    async def ask(self, passed: ForwardedQuery, client: str) -> bytes:
         """Returns the response for the client. On failure that is SERVFAIL, or NXDOMAIN if `ours_if_unanswered`."""
         if (kept := self.kept(passed)) is not None:
             return kept
         key = self._key(passed)
         self._in_use = True
         tenant = passed.isolated_tenant
-        question = self._questions.get(key) or self._begin(key, tenant or asker)
+        question = self._questions.get(key) or self._begin(key, tenant or client)
         crowded = self._waiting.total() >= WAITING_MAX or (tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX)
         if question is None or crowded:
             self._counters.dns_refused_count += 1
@@ -135,18 +135,18 @@ class Upstream:
             return self._failure(passed)
         return _fallback_answer(passed, question.response) or responses.write_answer(passed.query, question.response)
 
-    def _begin(self, key: Key, asker: str) -> _Question | None:
+    def _begin(self, key: Key, client: str) -> _Question | None:
         """Starts an upstream query. Returns None if a limit is reached or `run` is not running."""
-        if len(self._questions) >= QUESTIONS_MAX or self._asked_by[asker] >= QUESTIONS_PER_ASKER_MAX:
+        if len(self._questions) >= QUESTIONS_MAX or self._asked_by[client] >= QUESTIONS_PER_ASKER_MAX:
             return None
         if self._nursery is None:
             return None
         question = self._questions[key] = _Question()
-        self._asked_by[asker] += 1
-        self._nursery.start_soon(self._find, key, question, asker)
+        self._asked_by[client] += 1
+        self._nursery.start_soon(self._find, key, question, client)
         return question
 
-    async def _find(self, key: Key, question: _Question, asker: str) -> None:
+    async def _find(self, key: Key, question: _Question, client: str) -> None:
         try:
             response = await self._ask_servers(key)
             if response is not None and _is_useful(response):
@@ -160,9 +160,9 @@ class Upstream:
         finally:
             question.done.set()
             del self._questions[key]
-            self._asked_by[asker] -= 1
-            if not self._asked_by[asker]:
-                del self._asked_by[asker]
+            self._asked_by[client] -= 1
+            if not self._asked_by[client]:
+                del self._asked_by[client]
 
     async def _ask_servers(self, key: Key) -> Response | None:
         """Returns the first useful response, or else the first response of any kind."""

@@ -46,13 +46,13 @@ class Limits:
         self._making_seconds_left = min(MAKING_SECONDS_MAX, left)
         if len(self.askers) > ASKERS_MAX:
             self.askers.clear()
-        for asker in self.askers.values():
-            asker.points = min(POINTS_MAX, max(asker.points, 0) + windows * POINTS_PER_WINDOW)
+        for client in self.askers.values():
+            client.points = min(POINTS_MAX, max(client.points, 0) + windows * POINTS_PER_WINDOW)
 
-    def may_make(self, asker: AskerState) -> bool:
+    def may_make(self, client: AskerState) -> bool:
         """Charges for an uncached answer. Returns False if the client's budget or the shared one is exhausted."""
-        asker.points -= MAKING_POINTS
-        return asker.points >= 0 and self._making_seconds_left > 0
+        client.points -= MAKING_POINTS
+        return client.points >= 0 and self._making_seconds_left > 0
 
     def made(self, seconds: float) -> None:
         self._making_seconds_left -= seconds

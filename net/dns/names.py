@@ -134,10 +134,10 @@ class NameIndex:
         tenant = frontend.tenant.lower() if reach else ""
         unasked = self._reach.unasked(service_id)
         own_app = (frontend.app.lower(),)
-        asker = DnsClient(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+        client = DnsClient(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
         if endpoint is not None and endpoint.runs_nginx:
-            asker = replace(asker, runs_nginx=True)
-        return replace(asker, service_id=service_id) if self._regions else asker
+            client = replace(client, runs_nginx=True)
+        return replace(client, service_id=service_id) if self._regions else client
 
     def reach_of(self, service_id: str) -> frozenset[str]:
         """Returns the ids of the services that policies let this one reach."""
@@ -178,51 +178,51 @@ class NameIndex:
                 return endpoint.address
         return server
 
-    def resolve(self, name: str, kind: int, asker: DnsClient | Outcome) -> Resolution:
+    def resolve(self, name: str, kind: int, client: DnsClient | Outcome) -> Resolution:
         """Resolves a lower-case name without a trailing dot. `kind` only affects whether it is forwarded."""
-        if asker is Outcome.REFUSED:
+        if client is Outcome.REFUSED:
             return Resolution(Outcome.REFUSED)
         if (addresses := special_names.own_addresses(name)) is not None:
             return Resolution(Outcome.FOUND, (Place(name, addresses[0], addresses[1], False),), zone="localhost")
         if special_names.never_exists(name):
             return Resolution(Outcome.MISSING)
         if name.endswith(".arpa"):
-            return self._reverse(name, asker)
+            return self._reverse(name, client)
         relative, own = self._relative(name)
         zone = self._domain if own else ""
         last = relative.rpartition(".")[2]
         single = "." not in relative and relative != "" and kind in _HOST_KINDS
-        if not isinstance(asker, DnsClient):
+        if not isinstance(client, DnsClient):
             unclear = own or single or last in self._apps or last in self._tenants or last in self._docker
             return Resolution(Outcome.UNKNOWN_ASKER if unclear else Outcome.FOREIGN)
         if own and not relative:
             return Resolution(Outcome.FOUND, zone=zone)
-        linked = linked_name(relative, asker)
-        found = self._find(linked, asker, zone)
-        if found is not None and asker.unasked and not (own or single or asker.closed or linked != relative):
+        linked = linked_name(relative, client)
+        found = self._find(linked, client, zone)
+        if found is not None and client.unasked and not (own or single or client.closed or linked != relative):
             # Else app `com` with service `example` and an ingress rule could answer for example.com in any other app.
-            agreed = self._find(linked, replace(asker, reach=asker.reach - asker.unasked), zone)
+            agreed = self._find(linked, replace(client, reach=client.reach - client.unasked), zone)
             if agreed is None:
                 return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else found)
             return agreed
         if found is not None:
             return found
-        if (imported := self._resolve_imported(linked, asker, zone)) is not None:
+        if (imported := self._resolve_imported(linked, client, zone)) is not None:
             found, asked = imported
             if asked or own or linked != relative:
                 return found
             return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else found)
         if own or single:
             return Resolution(Outcome.MISSING, zone=zone)
-        return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._something_below(last, asker))
+        return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._something_below(last, client))
 
-    def _reverse(self, name: str, asker: DnsClient | Outcome) -> Resolution:
+    def _reverse(self, name: str, client: DnsClient | Outcome) -> Resolution:
         """Resolves a reverse name to the name of a task or service."""
         asked = special_names.read_reverse(name)
         pool = next((pool for pool in self._pools if asked is not None and asked.within(pool)), None)
         if asked is None or pool is None:
             return Resolution(Outcome.FOREIGN)
-        if not isinstance(asker, DnsClient):
+        if not isinstance(client, DnsClient):
             return Resolution(Outcome.UNKNOWN_ASKER)
         zone = special_names.reverse_zone(name, pool)
         if not asked.is_address:
@@ -239,11 +239,11 @@ class NameIndex:
             frontend = self._index.frontends[service_id]
             networks = frontend.networks
             first = frontend.service
-        if frontend is None or not reaches(frontend, networks, asker):
+        if frontend is None or not reaches(frontend, networks, client):
             return Resolution(Outcome.MISSING, zone=zone)
-        if asked.first.version == 6 and not self._ipv6(address, networks, frontend, asker):
+        if asked.first.version == 6 and not self._ipv6(address, networks, frontend, client):
             return Resolution(Outcome.MISSING, zone=zone)
-        return Resolution(Outcome.FOUND, pointer=self._complete(first, frontend, asker), zone=zone)
+        return Resolution(Outcome.FOUND, pointer=self._complete(first, frontend, client), zone=zone)
 
     def _relative(self, name: str) -> tuple[str, bool]:
         """Returns the name without the cluster's domain, and whether it was below that."""
@@ -251,59 +251,59 @@ class NameIndex:
             return name[: -len(self._domain)].rstrip("."), True
         return name, False
 
-    def _find(self, name: str, asker: DnsClient, zone: str) -> Resolution | None:
+    def _find(self, name: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves a relative name: first in the client's own apps, then as NAME.APP, then as NAME.APP.TENANT."""
-        for app in asker.apps:
-            if (found := self._find_in_app(name, app, asker, zone)) is not None:
+        for app in client.apps:
+            if (found := self._find_in_app(name, app, client, zone)) is not None:
                 return found
         head, _, last = name.rpartition(".")
-        if head and (found := self._find_in_app(head, last, asker, zone)) is not None:
+        if head and (found := self._find_in_app(head, last, client, zone)) is not None:
             return found
         head, _, app = head.rpartition(".")
-        hidden = last in asker.apart and not zone  # or tenant `shop` could answer hosts for www.example.shop
-        if head and not hidden and (found := self._find_in_app(head, f"{app}.{last}", asker, zone)) is not None:
+        hidden = last in client.apart and not zone  # or tenant `shop` could answer hosts for www.example.shop
+        if head and not hidden and (found := self._find_in_app(head, f"{app}.{last}", client, zone)) is not None:
             return found
-        if (places := self._as_in_docker(name, asker)) is not None:
+        if (places := self._as_in_docker(name, client)) is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
-        if last == self._regions.own and (here := self._resolve_exported(name.rpartition(".")[0], asker, zone)):
+        if last == self._regions.own and (here := self._resolve_exported(name.rpartition(".")[0], client, zone)):
             return Resolution(Outcome.FOUND, tuple(here[0]), zone=zone)
-        if not head and self._something_below(name, asker):
+        if not head and self._something_below(name, client):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP is below it, or SERVICE.APP.TENANT
         return None
 
-    def _resolve_exported(self, name: str, asker: DnsClient, zone: str) -> list[list[Place]]:
+    def _resolve_exported(self, name: str, client: DnsClient, zone: str) -> list[list[Place]]:
         """Resolves an exported SERVICE.APP[.TENANT] in this region, avoiding VIPs that may fail over to another."""
         service, _, app = name.partition(".")
-        if asker.networks is None and not zone:  # or an app could answer hosts for a public name
+        if client.networks is None and not zone:  # or an app could answer hosts for a public name
             return []
-        found = exported_services(self._visible(app, service, asker), service)
+        found = exported_services(self._visible(app, service, client), service)
         return [
-            (self._ready if frontend.export and frontend.export.failover else self._of_service)(frontend, asker)
+            (self._ready if frontend.export and frontend.export.failover else self._of_service)(frontend, client)
             for frontend in found
         ]
 
-    def _resolve_imported(self, name: str, asker: DnsClient, zone: str) -> tuple[Resolution, bool] | None:
+    def _resolve_imported(self, name: str, client: DnsClient, zone: str) -> tuple[Resolution, bool] | None:
         """Resolves a service of another region. Also returns whether the client's own policy names it."""
-        source = self._index.frontends.get(asker.service_id)
+        source = self._index.frontends.get(client.service_id)
         found = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
         if found is None:
             return None
         place = Place(f"{full_name(found[0])}.{self._domain}".lower(), found[0].vip, "", False)
         return Resolution(Outcome.FOUND, (place,), zone=zone), found[1]
 
-    def _as_in_docker(self, name: str, asker: DnsClient) -> list[Place] | None:
+    def _as_in_docker(self, name: str, client: DnsClient) -> list[Place] | None:
         """Resolves NAME in any of the client's networks, or NAME.NETWORK in that one. Returns None if unknown."""
-        if asker.networks is None:
+        if client.networks is None:
             return None
-        known = filter(None, map(self._index.networks.get, sorted(asker.networks)))
+        known = filter(None, map(self._index.networks.get, sorted(client.networks)))
         ends = [(f".{network.shared_name.lower()}", frozenset({network.network_id})) for network in known]
-        tries = [(name, asker.networks), *((name.removesuffix(end), one) for end, one in ends if name.endswith(end))]
+        tries = [(name, client.networks), *((name.removesuffix(end), one) for end, one in ends if name.endswith(end))]
         for candidate, networks in tries:
-            if (places := self._docker_places(candidate, networks, asker)) is not None:
+            if (places := self._docker_places(candidate, networks, client)) is not None:
                 return places
         return None
 
-    def _docker_places(self, name: str, networks: frozenset[str], asker: DnsClient) -> list[Place] | None:
+    def _docker_places(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Place] | None:
         direct = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
         found = direct or [
@@ -315,37 +315,37 @@ class NameIndex:
         for named in found:
             frontend = self._index.frontends[named.service_id]
             if named.task_id:
-                places.append(self._of_endpoint(self._index.endpoints[named.task_id], frontend, asker))
+                places.append(self._of_endpoint(self._index.endpoints[named.task_id], frontend, client))
             elif named.slot:
-                places += self._of_task(frontend, named.slot, asker)
+                places += self._of_task(frontend, named.slot, client)
             else:
-                places += self._of_service(frontend, asker) if direct else self._of_group(frontend, group, asker)
+                places += self._of_service(frontend, client) if direct else self._of_group(frontend, group, client)
         exists = bool(places) or any(not named.slot for named in found)
         return list(dict.fromkeys(places)) if exists else None
 
-    def _find_in_app(self, name: str, app: str, asker: DnsClient, zone: str) -> Resolution | None:
+    def _find_in_app(self, name: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves a name in `app`, which may have the form APP.TENANT."""
-        places = self._places(name, app, asker)
+        places = self._places(name, app, client)
         if places is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
         first, _, rest = name.partition(".")
         if first[:1] == "_":
-            return self._find_service(first, rest, app, asker, zone)
-        if name.isdecimal() and any(self._visible_of_app(app, asker)):
+            return self._find_service(first, rest, app, client, zone)
+        if name.isdecimal() and any(self._visible_of_app(app, client)):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.SLOT is below it
         head, _, slot = name.rpartition(".")
         below = rest if first.isdecimal() or first == "tasks" else head if slot.isdecimal() else ""
-        if below and self._visible(app, below, asker):
+        if below and self._visible(app, below, client):
             return Resolution(Outcome.MISSING, zone=zone)  # a slot that the service does not have
         return None
 
-    def _find_service(self, first: str, rest: str, app: str, asker: DnsClient, zone: str) -> Resolution | None:
+    def _find_service(self, first: str, rest: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves `_PORT._PROTOCOL.NAME` (RFC 2782); PORT is a port's name or its number in the container."""
         protocol, _, name = rest.partition(".")
         if protocol[:1] != "_":  # _PROTOCOL.NAME is no service, but has some below it
-            places = self._places(rest, app, asker) if rest else None
+            places = self._places(rest, app, client) if rest else None
             return None if places is None else Resolution(Outcome.FOUND, zone=zone)
-        places = self._places(name, app, asker) if name else None
+        places = self._places(name, app, client) if name else None
         if places is None:
             return None
         found = tuple(
@@ -357,26 +357,26 @@ class NameIndex:
         # Without a ready task there are no ports to compare, and the name may well exist.
         return Resolution(Outcome.FOUND if found or not places else Outcome.MISSING, services=found, zone=zone)
 
-    def _places(self, name: str, app: str, asker: DnsClient) -> list[Place] | None:
+    def _places(self, name: str, app: str, client: DnsClient) -> list[Place] | None:
         """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
-        if services := self._visible(app, name, asker):
-            return [place for frontend in services for place in self._of_service(frontend, asker)]
+        if services := self._visible(app, name, client):
+            return [place for frontend in services for place in self._of_service(frontend, client)]
         first, _, rest = name.partition(".")
         if not rest:
             return None
         if first in _GROUPS and (
-            services := [frontend for frontend in self._visible(app, rest, asker) if _has_group(frontend, first)]
+            services := [frontend for frontend in self._visible(app, rest, client) if _has_group(frontend, first)]
         ):
-            return [place for frontend in services for place in self._of_group(frontend, first, asker)]
+            return [place for frontend in services for place in self._of_group(frontend, first, client)]
         head, _, last = name.rpartition(".")
         for service, slot in ((rest, first), (head, last)):
             if slot.isdecimal():
-                for frontend in self._visible(app, service, asker):
-                    if found := self._of_task(frontend, slot, asker):
+                for frontend in self._visible(app, service, client):
+                    if found := self._of_task(frontend, slot, client):
                         return found
         return None
 
-    def _visible(self, app: str, name: str, asker: DnsClient) -> list[Frontend]:
+    def _visible(self, app: str, name: str, client: DnsClient) -> list[Frontend]:
         app, _, tenant = app.partition(".")
         named = self._names.get((app, name))
         if not named:
@@ -385,51 +385,51 @@ class NameIndex:
         for service_id in sorted(named):
             frontend = self._index.frontends.get(service_id)
             within = named[service_id]
-            if frontend is None or not is_called(frontend, tenant, asker):
+            if frontend is None or not is_called(frontend, tenant, client):
                 continue
-            if reaches(frontend, frontend.networks, asker) if within is None else shares(within, asker):
+            if reaches(frontend, frontend.networks, client) if within is None else shares(within, client):
                 found.append(frontend)
         return found
 
-    def _visible_of_app(self, app: str, asker: DnsClient) -> Iterator[bool]:
+    def _visible_of_app(self, app: str, client: DnsClient) -> Iterator[bool]:
         app, _, tenant = app.partition(".")
         for service_id in self._apps.get(app, ()):
             frontend = self._index.frontends.get(service_id)
             yield (
                 frontend is not None
-                and is_called(frontend, tenant, asker)
-                and reaches(frontend, frontend.networks, asker)
+                and is_called(frontend, tenant, client)
+                and reaches(frontend, frontend.networks, client)
             )
 
-    def _something_below(self, name: str, asker: DnsClient) -> bool:
+    def _something_below(self, name: str, client: DnsClient) -> bool:
         """Returns whether the client sees any service below an APP, APP.TENANT or TENANT."""
-        if any(self._visible_of_app(name, asker)):
+        if any(self._visible_of_app(name, client)):
             return True
-        return any(reaches(frontend, frontend.networks, asker) for frontend in self._tenants.get(name, {}).values())
+        return any(reaches(frontend, frontend.networks, client) for frontend in self._tenants.get(name, {}).values())
 
-    def _of_service(self, frontend: Frontend, asker: DnsClient) -> list[Place]:
+    def _of_service(self, frontend: Frontend, client: DnsClient) -> list[Place]:
         if not frontend.vip:
-            return self._ready(frontend, asker)
-        ipv6 = self._ipv6(frontend.vip, frontend.networks, frontend, asker)
-        return [Place(self._complete(frontend.service, frontend, asker), frontend.vip, ipv6, False, frontend.ports)]
+            return self._ready(frontend, client)
+        ipv6 = self._ipv6(frontend.vip, frontend.networks, frontend, client)
+        return [Place(self._complete(frontend.service, frontend, client), frontend.vip, ipv6, False, frontend.ports)]
 
-    def _ready(self, frontend: Frontend, asker: DnsClient) -> list[Place]:
-        return self._of_tasks(frontend, attrgetter("ready"), asker)
+    def _ready(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+        return self._of_tasks(frontend, attrgetter("ready"), client)
 
-    def _of_group(self, frontend: Frontend, group: str, asker: DnsClient) -> list[Place]:
-        return self._of_tasks(frontend, _GROUPS[group], asker)
+    def _of_group(self, frontend: Frontend, group: str, client: DnsClient) -> list[Place]:
+        return self._of_tasks(frontend, _GROUPS[group], client)
 
-    def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], asker: DnsClient) -> list[Place]:
+    def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], client: DnsClient) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
         found = [
-            endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, asker)
+            endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, client)
         ]
         return [
-            self._of_endpoint(endpoint, frontend, asker)
+            self._of_endpoint(endpoint, frontend, client)
             for endpoint in sorted(found, key=lambda endpoint: endpoint.address)
         ]
 
-    def _of_task(self, frontend: Frontend, slot: str, asker: DnsClient) -> list[Place]:
+    def _of_task(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Place]:
         """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
 
         A member whose host is down keeps its name, since some clients give up on a peer that has none.
@@ -438,21 +438,21 @@ class NameIndex:
         found = [
             endpoint
             for endpoint in self._index.endpoints_of(frontend.service_id)
-            if endpoint.task_name.lower() == name and reaches(frontend, endpoint.networks, asker)
+            if endpoint.task_name.lower() == name and reaches(frontend, endpoint.networks, client)
         ]
         lost = (address for its_slot, address in frontend.lost_members if str(its_slot) == slot)
         found = found or [
             Endpoint("", name, frontend.service_id, "", address, False, frontend.networks) for address in lost
         ]
         ready = [endpoint for endpoint in found if endpoint.ready]
-        return [self._of_endpoint(endpoint, frontend, asker) for endpoint in ready or found]
+        return [self._of_endpoint(endpoint, frontend, client) for endpoint in ready or found]
 
-    def _of_endpoint(self, endpoint: Endpoint, frontend: Frontend, asker: DnsClient) -> Place:
-        ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, asker)
-        complete = self._complete(endpoint.task_name, frontend, asker)
+    def _of_endpoint(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Place:
+        ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, client)
+        complete = self._complete(endpoint.task_name, frontend, client)
         return Place(complete, endpoint.address, ipv6, True, frontend.ports)
 
-    def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, asker: DnsClient) -> str:
+    def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, client: DnsClient) -> str:
         """Returns the IPv6 form of an address if a network shared with the client has IPv6, or else "".
 
         For a client that a policy admits, any of `networks` counts as shared.
@@ -460,13 +460,13 @@ class NameIndex:
         if not self._ipv6_prefix:
             return ""
         # Proxies such as HAProxy ask for the IPv4 address only if there is no other.
-        needless = frontend.service_id in self._index.ipv4_only or (asker.has_ipv4 and shares(networks, asker))
+        needless = frontend.service_id in self._index.ipv4_only or (client.has_ipv4 and shares(networks, client))
         ipv4_will_do = needless and not self._may_need_ipv6(frontend)
         for network_id in networks:
             network = self._index.networks.get(network_id)
             if network is None or network.ipv6_disabled or (ipv4_will_do and not network.ipv6_wanted):
                 continue
-            if reaches(frontend, (network_id,), asker):
+            if reaches(frontend, (network_id,), client):
                 return ipv6_of(self._ipv6_prefix, address)
         return ""
 
@@ -474,9 +474,9 @@ class NameIndex:
         """Returns whether the service may listen on IPv6 only. Any UDP port may: not all kernels list UDP sockets."""
         return frontend.service_id in self._index.ipv6_only or any(port.protocol == "udp" for port in frontend.ports)
 
-    def _complete(self, name: str, frontend: Frontend, asker: DnsClient) -> str:
+    def _complete(self, name: str, frontend: Frontend, client: DnsClient) -> str:
         """Returns the fully qualified name that resolves to the same target for this client."""
-        foreign = asker.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in asker.apart
+        foreign = client.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in client.apart
         tenant = f".{frontend.tenant}" if foreign else ""
         return f"{name}.{frontend.app}{tenant}.{self._domain}".rstrip(".").lower()
 

@@ -38,41 +38,41 @@ class TcpService:
         async with trio.open_nursery() as nursery:
             while True:
                 socket, peer = await listener.accept()
-                asker = peer[0]
+                client = peer[0]
                 if (
                     self._connections.total() >= CONNECTIONS_MAX
-                    or self._connections[asker] >= CONNECTIONS_PER_ASKER_MAX
+                    or self._connections[client] >= CONNECTIONS_PER_ASKER_MAX
                 ):
                     self._counters.dns_refused_count += 1
                     socket.close()
                     continue
-                self._connections[asker] += 1
-                nursery.start_soon(self._serve, socket, asker)
+                self._connections[client] += 1
+                nursery.start_soon(self._serve, socket, client)
 
-    async def _serve(self, socket: trio.socket.SocketType, asker: str) -> None:
+    async def _serve(self, socket: trio.socket.SocketType, client: str) -> None:
         try:
             async with trio.SocketStream(socket) as stream, trio.open_nursery() as nursery:
-                connection = _Connection(self._answers, self._upstream, self._counters, stream, asker)
+                connection = _Connection(self._answers, self._upstream, self._counters, stream, client)
                 await connection.answer_all(nursery)
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the asker is gone
         except* Exception:
-            log.exception("answer name queries over TCP from %s", asker)
+            log.exception("answer name queries over TCP from %s", client)
         finally:
-            self._connections[asker] -= 1
-            if not self._connections[asker]:
-                del self._connections[asker]
+            self._connections[client] -= 1
+            if not self._connections[client]:
+                del self._connections[client]
 
 
 class _Connection:
     def __init__(
-        self, answers: Answers, upstream: Upstream, counters: Counters, stream: trio.SocketStream, asker: str
+        self, answers: Answers, upstream: Upstream, counters: Counters, stream: trio.SocketStream, client: str
     ) -> None:
         self._answers = answers
         self._upstream = upstream
         self._counters = counters
         self._stream = stream
-        self._asker = asker
+        self._asker = client
         self._writing = trio.Lock()
         self._forwarded = trio.Semaphore(FORWARDED_PER_CONNECTION_MAX)
 

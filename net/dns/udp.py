@@ -219,14 +219,14 @@ class UdpService:
             ready = answers.ready
             unsent = 0
             for number in range(count):  # a cached answer needs no Python function call
-                asker = askers.get(senders[number])
-                if asker is None or asker.of is not ready:
-                    asker = self._learn(senders[number])
-                asker.points -= 1
+                client = askers.get(senders[number])
+                if client is None or client.of is not ready:
+                    client = self._learn(senders[number])
+                client.points -= 1
                 rest = number * QUERY_BYTES_MAX + 2  # behind the identifier
-                packets = asker.packets.get(data[rest : rest + query_lengths[number] - 2])
-                if packets is None or asker.points < 0:
-                    packets = self._make(batch.query(number), asker, batch.sender_port(number), hand_over)
+                packets = client.packets.get(data[rest : rest + query_lengths[number] - 2])
+                if packets is None or client.points < 0:
+                    packets = self._make(batch.query(number), client, batch.sender_port(number), hand_over)
                     if packets is None:
                         batch.send(unsent, number)
                         unsent = number + 1
@@ -239,33 +239,33 @@ class UdpService:
             batch.send(unsent, count)
 
     def _learn(self, sender: int) -> AskerState:
-        asker = self._limits.askers.get(sender)
-        if asker is None:
-            asker = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
-        asker.of, packets = self._answers.ready_for(asker.address)
-        asker.packets = {} if packets is None else packets
-        return asker
+        client = self._limits.askers.get(sender)
+        if client is None:
+            client = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
+        client.of, packets = self._answers.ready_for(client.address)
+        client.packets = {} if packets is None else packets
+        return client
 
-    def _make(self, data: bytes, asker: AskerState, port: int, hand_over: Forward) -> Packets | None:
+    def _make(self, data: bytes, client: AskerState, port: int, hand_over: Forward) -> Packets | None:
         """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
-        if not self._limits.may_make(asker):
+        if not self._limits.may_make(client):
             self._counters.dns_refused_count += 1
             return None
         began = time.thread_time()
         try:
-            found = self._answers.answer(data, asker.address, port)
+            found = self._answers.answer(data, client.address, port)
             if not isinstance(found, ForwardedQuery):
                 return found
             if (kept := self._upstream.kept(found)) is not None:
                 return (_fit_to_datagram(found, kept)[2:],)
             if self._forwarded.acquire(blocking=False):
-                hand_over(found, (asker.address, port))
+                hand_over(found, (client.address, port))
             else:
                 self._counters.dns_refused_count += 1
         except trio.RunFinishedError:
             raise
         except Exception:
-            log.exception("answer a name query from %s", asker.address)
+            log.exception("answer a name query from %s", client.address)
         finally:
             self._limits.made(time.thread_time() - began)
         return None

@@ -139,7 +139,7 @@ def matches(selector: Selector, service: Frontend | Import) -> bool:
     )
 
 
-class World:
+class PolicyEvaluator:
     """Evaluates connections against the policies, networks and trusted ranges."""
 
     def __init__(
@@ -165,11 +165,11 @@ class World:
         known = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
         if target.kind == OUTSIDE and known and all(network.internal for network in known):
             return Step(EGRESS, False, f"{source.label} is in internal networks only: there is no way out of them")
-        deciding = self._policies.deciding(source.service, EGRESS)
-        if deciding is None:
+        applicable = self._policies.deciding(source.service, EGRESS)
+        if applicable is None:
             return Step(EGRESS, True, f"no policy limits what {source.label} may reach")
-        found = self._first_allowing_rule(deciding, EGRESS, connection)
-        return _verdict_step(EGRESS, deciding, found, f"{source.label} to {target.label}")
+        found = self._first_allowing_rule(applicable, EGRESS, connection)
+        return _verdict_step(EGRESS, applicable, found, f"{source.label} to {target.label}")
 
     def _ingress(self, connection: Connection) -> Step:
         source = connection.source
@@ -179,21 +179,21 @@ class World:
         if is_to_itself(connection):
             return Step(INGRESS, True, "a task reaches itself")
         default = self._default(connection)
-        deciding = self._policies.deciding(target.service, INGRESS)
-        if deciding is None or (deciding.counting and not default.allowed):
+        applicable = self._policies.deciding(target.service, INGRESS)
+        if applicable is None or (applicable.counting and not default.allowed):
             return default
         if source.kind == OUTSIDE and not default.allowed:
             return default  # what is not exposed is not opened by policies
-        found = self._first_allowing_rule(deciding, INGRESS, connection)
+        found = self._first_allowing_rule(applicable, INGRESS, connection)
         if found is not None and not found[1].peers and not default.allowed and not self._in_common(connection):
             return default
         description = f"{source.label} to {target.label}"
-        if deciding.counting:
-            step = _verdict_step(INGRESS, deciding, found, description)
+        if applicable.counting:
+            step = _verdict_step(INGRESS, applicable, found, description)
             return Step(INGRESS, True, default.rule, step.would)
         if found is None and (silent := self._without_consent(connection)):
             return Step(INGRESS, False, f"no egress rule of {source.label} names tenant {silent}: both must agree")
-        return _verdict_step(INGRESS, deciding, found, description)
+        return _verdict_step(INGRESS, applicable, found, description)
 
     def _without_consent(self, connection: Connection) -> str:
         """Returns the target's tenant if the source's egress rules must name it but do not, or else ""."""
@@ -204,12 +204,12 @@ class World:
         return "" if self._policies.agrees(source, target.tenant) else target.tenant
 
     def _first_allowing_rule(
-        self, deciding: ApplicablePolicies, direction: str, connection: Connection
+        self, applicable: ApplicablePolicies, direction: str, connection: Connection
     ) -> tuple[Policy, PolicyRule, int] | None:
         """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
         other = connection.source if direction == INGRESS else connection.target
         plain = None
-        for policy in deciding.policies:
+        for policy in applicable.policies:
             for number, rule in enumerate(policy.rules(direction) or (), start=1):
                 if rule.ports and not any(port.covers(connection.protocol, connection.port) for port in rule.ports):
                     continue
@@ -271,14 +271,14 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 def _verdict_step(
-    direction: str, deciding: ApplicablePolicies, found: tuple[Policy, PolicyRule, int] | None, description: str
+    direction: str, applicable: ApplicablePolicies, found: tuple[Policy, PolicyRule, int] | None, description: str
 ) -> Step:
-    names = ", ".join(policy.name for policy in deciding.policies)
-    ending = "ies" if len(deciding.policies) > 1 else "y"
+    names = ", ".join(policy.name for policy in applicable.policies)
+    ending = "ies" if len(applicable.policies) > 1 else "y"
     if found is not None:
         policy, _, number = found
         return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {description}")
-    if deciding.counting:
+    if applicable.counting:
         return Step(
             direction,
             True,

@@ -12,7 +12,7 @@ from net.proxy.model import ProxySettings
 from net.proxy.syntax import CLIENT_ADDRESS, Json, extension, header, typed
 from proto.http_pb2 import Route
 
-TOLD = [
+CLIENT_HEADERS = [
     header("x-forwarded-for", CLIENT_ADDRESS),
     header("x-real-ip", CLIENT_ADDRESS),
     header("x-forwarded-host", "%REQ(:authority)%", "ADD_IF_ABSENT"),

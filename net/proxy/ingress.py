@@ -43,7 +43,7 @@ def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
         hosts,
         ignore_port_in_host_matching=True,
         ignore_path_parameters_in_path_matching=True,
-        request_headers_to_add=[*forwarded.TOLD, routes.RETRY_READS],
+        request_headers_to_add=[*forwarded.CLIENT_HEADERS, routes.RETRY_READS],
     )
 
 

@@ -18,7 +18,7 @@ from runtime.cdi.model import CdiDevice
 UNIT_CHARACTERS_MAX = 128
 PROPERTIES_MAX = 16  # reported per device
 PROPERTY_CHARACTERS_MAX = 256
-TOLD_BYTES_MAX = 256 << 10  # for all devices together, since many messages include them as part of the node
+REPORTED_BYTES_MAX = 256 << 10  # for all devices together, since many messages include them as part of the node
 TASKS_MAX = 10_000
 
 
@@ -49,7 +49,7 @@ def host_devices(
                 host_device.shared = True
             host_device.properties.update(_properties(device.annotations))
             total_bytes += host_device.ByteSize()
-            if total_bytes > TOLD_BYTES_MAX:
+            if total_bytes > REPORTED_BYTES_MAX:
                 problems.append(f"{device.full_name} and what comes after it is left out: too much is said of devices")
                 return found, problems
             found.append(host_device)

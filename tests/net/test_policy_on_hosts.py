@@ -13,7 +13,7 @@ import pytest
 
 from net.addresses import ipv6_of
 from net.firewall.policy import Connection, Party, Policies
-from net.firewall.policy import World as Judge
+from net.firewall.policy import PolicyEvaluator as Judge
 from net.model import Frontend, NetworkInfo, Port
 from net.netlink.namespaces import within_namespace
 from net.policy import Peer, Policy, PolicyPort, PolicyRule, Selector

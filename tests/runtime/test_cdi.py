@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from runtime.cdi import edits as cdi_edits
-from runtime.cdi.devices import TOLD_BYTES_MAX, host_devices
+from runtime.cdi.devices import REPORTED_BYTES_MAX, host_devices
 from runtime.cdi.folders import CdiFolders, CdiRegistry, missing_device_file, read
 from runtime.cdi.model import CdiFault, CdiSpec
 from runtime.cdi.parse import YAML_BYTES_MAX, YAML_DEPTH_MAX, parse
@@ -260,7 +260,7 @@ def test_what_is_told_of_devices_has_a_bound() -> None:
     said = [device(f"d{number}", path) for number, path in enumerate(files)]
     said += [device(f"all{number}", *files, f"/dev/x{number}") for number in range(150)]
     told, problems = host_devices(parsed(spec(devices=said)).devices)
-    assert 250 < len(told) < 400 and sum(each.ByteSize() for each in told) <= TOLD_BYTES_MAX
+    assert 250 < len(told) < 400 and sum(each.ByteSize() for each in told) <= REPORTED_BYTES_MAX
     (problem,) = problems
     assert f"={said[len(told)]['name']} and what comes after it is left out" in problem
 

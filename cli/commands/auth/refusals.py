@@ -34,17 +34,17 @@ def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> Co
         about = getattr(options, "about", "")
         names = getattr(options, "names", None) or [getattr(options, "volume", "") or getattr(options, "name", "")]
         of_volume = options.command_words == ["backup", "ls"] and options.volume  # this form needs no admin
-        words = ["volume", "backups"] if of_volume else options.command_words
-        action, named = action_of([*words, about or names[0] or ""])
+        command = ["volume", "backups"] if of_volume else options.command_words
+        action, target = action_of([*command, about or names[0] or ""])
         pulls_first = options.command_words == ["debug"]
-        if not (about or is_shared(named) or action == Verb.ADMIN.value or pulls_first):
+        if not (about or is_shared(target) or action == Verb.ADMIN.value or pulls_first):
             return failure
         if action == "RemoveApp" and options.volumes:
             action = Verb.MANAGE.value
         elif action == "RunOnce" and options.detach:
             action = Verb.DEPLOY.value
         with contextlib.closing(connect(options)) as cluster:
-            request = CheckAccessRequest(action=action, tenant=cluster.tenant, object=named)
+            request = CheckAccessRequest(action=action, tenant=cluster.tenant, object=target)
             cluster.tenant = ""
             reply = cluster.read("check your rights").CheckAccess(request)
         if not reply.allowed:

@@ -76,7 +76,7 @@ def cp(options: argparse.Namespace) -> int:
 class _Upload:
     def __init__(self, cluster: Cluster, operation: str, options: argparse.Namespace) -> None:
         self._cluster = cluster
-        self._asked = operation
+        self._operation = operation
         self._options = options
         self._failure: Exception | None = None
 
@@ -84,7 +84,7 @@ class _Upload:
         target = hands_pb2.CopyTarget(target=destination.task, path=destination.path, keep_owner=self._options.archive)
         chunks = self._standard_input() if path == STREAM else self._pack_path(path, target)
         try:
-            reply = self._cluster.call(self._asked, lambda control: control.CopyTo(self._messages(target, chunks)))
+            reply = self._cluster.call(self._operation, lambda control: control.CopyTo(self._messages(target, chunks)))
         except CommandFailed:
             if self._failure is not None:
                 raise self._failure from None
@@ -109,7 +109,7 @@ class _Upload:
 
     def _standard_input(self) -> Iterator[bytes]:
         if sys.stdin.isatty():
-            raise CommandFailed(self._asked, "standard input is a terminal; - takes a tar archive", EXIT_USAGE)
+            raise CommandFailed(self._operation, "standard input is a terminal; - takes a tar archive", EXIT_USAGE)
         while data := os.read(sys.stdin.fileno(), CHUNK_BYTES):
             yield data
 
@@ -131,7 +131,7 @@ class _Upload:
 class _Download:
     def __init__(self, cluster: Cluster, operation: str, options: argparse.Namespace) -> None:
         self._cluster = cluster
-        self._asked = operation
+        self._operation = operation
         self._options = options
 
     def run(self, source: CopyLocation, path: str) -> str:
@@ -139,8 +139,8 @@ class _Download:
             target=source.task, path=source.path, follow_link=self._options.follow_link
         )
         if path == STREAM and sys.stdout.isatty():
-            raise CommandFailed(self._asked, "standard output is a terminal; - gives a tar archive", EXIT_USAGE)
-        replies = self._cluster.stream(self._asked, lambda control: control.CopyFrom(request))
+            raise CommandFailed(self._operation, "standard output is a terminal; - gives a tar archive", EXIT_USAGE)
+        replies = self._cluster.stream(self._operation, lambda control: control.CopyFrom(request))
         with contextlib.closing(replies):
             first = next(replies, hands_pb2.CopyFromReply())
             if path == STREAM:

@@ -137,7 +137,7 @@ class Session:
         self._pass_signals = pass_signals
         self._keys = terminal.KeySequence(detach_keys)
         self._cluster = cluster
-        self._asked = operation
+        self._operation = operation
         self._start = start
         self._interrupts = 0
         self._detached = EXIT_INTERRUPTED
@@ -163,7 +163,7 @@ class Session:
             *(_RESIZED if self._start.tty and sys.stdin.isatty() else ()),
         ]
         self._signals = terminal.SignalPipe(numbers)
-        replies = self._cluster.stream(self._asked, lambda control: control.Exec(self._inputs()))
+        replies = self._cluster.stream(self._operation, lambda control: control.Exec(self._inputs()))
         try:
             with contextlib.closing(replies):
                 for reply in replies:
@@ -186,7 +186,7 @@ class Session:
                 self._signals.release()
         if self._detach.is_set():
             return self._detached
-        raise CommandFailed(self._asked, "the connection ended before the command did")
+        raise CommandFailed(self._operation, "the connection ended before the command did")
 
     def _for_terminal(self, message: bytes) -> bytes:
         """Adds the carriage returns that a terminal in raw mode needs.

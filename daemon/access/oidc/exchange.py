@@ -59,7 +59,7 @@ class OidcExchange:
     def __init__(self, voter: VoterContext, web: Web, memory: RevocationCache, audit: Recorder) -> None:
         self._voter = voter
         self._web = web
-        self._memory = memory
+        self._revocations = memory
         self._audit = audit
         self._issuers: dict[str, Issuer] = {}  # by provider id
 
@@ -78,7 +78,7 @@ class OidcExchange:
         answer = ExchangeReply()
         reply = attempt.reply
         try:
-            if (account := await self._take(attempt, step)) is not None:
+            if (account := await self._run_step(attempt, step)) is not None:
                 answer.credential.CopyFrom(credential(voter.store, voter.identity, account, key, clock.unix_ms()))
         except Refused as refused:
             reply.outcome = (
@@ -100,7 +100,7 @@ class OidcExchange:
             self._issuers[provider.meta.id] = Issuer(provider, secret, self._web)
         return self._issuers[provider.meta.id]
 
-    async def _take(self, attempt: _Attempt, step: OidcStep) -> Account | None:
+    async def _run_step(self, attempt: _Attempt, step: OidcStep) -> Account | None:
         """Runs one step of a login, and returns the account that gets a certificate, if any."""
         issuer = attempt.issuer
         name = step.WhichOneof("step")
@@ -133,7 +133,7 @@ class OidcExchange:
             attempt.reply.outcome = _PENDING_OUTCOMES[error.code]
             return None
         try:
-            account = await self._admit(attempt, await self._person(attempt, tokens))
+            account = await self._admit(attempt, await self._user_claims(attempt, tokens))
         except Refused as refused:  # never retryable: the device code is used up
             raise Refused(refused.message, Kind.DENIED) from refused
         attempt.keep(account.meta.id, tokens)
@@ -149,12 +149,12 @@ class OidcExchange:
             raise revoked_refusal(attempt.actor)
         tokens = await attempt.issuer.refresh(token)
         attempt.keep(account.meta.id, tokens)
-        claims = await self._person(attempt, tokens)
+        claims = await self._user_claims(attempt, tokens)
         if claims["sub"] != account.oidc.subject:
             raise Refused("the provider answered for somebody else", Kind.DENIED)
         return await self._admit(attempt, claims, account.meta.id)
 
-    async def _person(self, attempt: _Attempt, tokens: Mapping[str, Any]) -> Claims:
+    async def _user_claims(self, attempt: _Attempt, tokens: Mapping[str, Any]) -> Claims:
         claims = await attempt.issuer.person(tokens, wanted_claims(self._voter.store, attempt.issuer.provider))
         attempt.target = claims["sub"]
         return claims
@@ -171,7 +171,7 @@ class OidcExchange:
         if isinstance(account, Refused):
             raise account
         attempt.actor = actor_of(account)
-        self._memory.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
+        self._revocations.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
         return account
 
 

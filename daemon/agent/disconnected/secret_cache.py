@@ -24,7 +24,7 @@ class SecretCache:
         self._key = derived_key(host_key, _LABEL)
 
     def write(self, name: str, content: bytes) -> None:
-        """Raises OSError."""
+        """Writes an entry of the cache. Raises OSError."""
         durable.make_folder(self._folder, 0o700)
         durable.write(self._folder / name, seal(self._key, content, f"{_LABEL}/{name}"), 0o600)
 

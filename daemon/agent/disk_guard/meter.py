@@ -31,7 +31,7 @@ class Ballast:
     """Reserves space on a file system with unnamed files. It is released at the latest when the daemon exits."""
 
     def __init__(self, folder: Path, size_bytes: int) -> None:
-        """Raises OSError."""
+        """Reserves the space in `folder`. Raises OSError."""
         self._files: list[int] = []
         try:
             for _ in range(BALLAST_FILES):
@@ -57,7 +57,7 @@ class DiskMeter:
         return existing.stat().st_dev, existing
 
     def usage(self, folder: Path) -> DiskUsage:
-        """Raises OSError."""
+        """Returns the usage of the file system that holds `folder`. Raises OSError."""
         return DiskUsage.of(os.statvfs(folder))
 
     async def wait_until(self, folder: Path, test: Callable[[DiskUsage], bool], poll_s: float) -> None:
@@ -76,7 +76,7 @@ class DiskMeter:
             cancelled.set()
 
     def ballast(self, folder: Path, size_bytes: int) -> Ballast:
-        """Raises OSError."""
+        """Reserves space in `folder` that can be released when the disk is full. Raises OSError."""
         return Ballast(folder, size_bytes)
 
     def scan_clock_s(self) -> float:

@@ -63,7 +63,7 @@ class Observer:
         return await trio.to_thread.run_sync(_file_systems, self._system, self._places(await self.image_folders()))
 
     async def items(self, need: Need, now_unix_ms: int) -> list[Item]:
-        """Raises RuntimeFailure, OSError, StorageFailure."""
+        """Lists the items on this host's disks. Raises RuntimeFailure, OSError, StorageFailure."""
         config = self._config
         images = await self.image_folders()
         logs = config.logs.folder

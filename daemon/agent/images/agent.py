@@ -307,7 +307,7 @@ class ImageAgent:
             return True
 
     async def _fetch(self, image: objects.Image, lane: trio.Lock | trio.Semaphore) -> None:
-        """Raises RuntimeFailure."""
+        """Fetches an image. Raises RuntimeFailure."""
         digest = image.manifest_digest
         lock = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
         async with lane, lock:

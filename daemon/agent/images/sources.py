@@ -142,7 +142,7 @@ class ImageSources:
 
 
 async def blob_from(peers: Peers, node: objects.Node, digest: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
-    """Raises Unavailable."""
+    """Streams a blob from another host, starting at `offset`. Raises Unavailable."""
     stub: Any = peers.host(node.meta.id, node.address, node.api_port)
     stream: Any = stub.ReadBlob(host.ReadBlobRequest(digest=digest, offset_bytes=offset))
     try:

@@ -35,10 +35,10 @@ class HostGuard:
     def check(self, task: objects.Task) -> None:
         """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
-        asker = Requester.of(task)
-        missing = denied_access(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
+        requester = Requester.of(task)
+        missing = denied_access(required_access(task.spec.container), requester, task.node_id, self._own, permissions)
         if missing:
-            needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in missing)
+            needed = " or ".join(f"{access.description} (`{access.command(requester)}`)" for access in missing)
             raise TaskFailure(f"this host does not let it {needed}")
 
     def confined(self, task: objects.Task) -> bool:
@@ -52,8 +52,8 @@ class HostGuard:
 
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
-        ask = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
-        return not denied_access([ask], Requester.of(task), task.node_id, self._own, self._permissions())
+        access = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
+        return not denied_access([access], Requester.of(task), task.node_id, self._own, self._permissions())
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
         """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
@@ -84,11 +84,11 @@ class HostGuard:
         return tuple(path for path, _ in self._paths(task, DEVICE))
 
     def _paths(self, task: objects.Task, kind: objects.Permission.Kind.ValueType) -> list[tuple[Path, bool]]:
-        asker = Requester.of(task)
+        requester = Requester.of(task)
         return [
             (Path(permission.value), permission.read_only)
             for permission in self._permissions()
-            if permission.kind == kind and applies(permission, asker, task.node_id)
+            if permission.kind == kind and applies(permission, requester, task.node_id)
         ]
 
     def _permissions(self) -> tuple[objects.Permission, ...]:

@@ -80,7 +80,7 @@ class Scans:
                 self._report()
 
     async def scan(self) -> None:
-        """Raises RuntimeFailure."""
+        """Scans the writable layer once, and updates the status. Raises RuntimeFailure."""
         status = self._status
         if status.up_unix_ms and status.state not in ENDED:
             written = await self._host.written(self._task, status.up_unix_ms)

@@ -19,7 +19,7 @@ from daemon.network.ingress.auth import check_auth
 from daemon.network.ingress.certificates.own_certificate_expiry import certificate_warnings
 from daemon.network.ingress.sample_host import sample_proxy, sample_services
 from daemon.node.config.settings import proxy_settings
-from daemon.node.errors import Kind, Refused, with_key_path
+from daemon.node.errors import Kind, Refused, refusals_at
 from daemon.node.identity.file_sealing import content_of
 from daemon.state.tenants import isolated_tenant
 from daemon.state.transitions import is_leaving
@@ -128,7 +128,7 @@ async def _validate(
     contents = {}
     https = {name: spec.http for name, spec in specs.items()}
     if isolated_tenant(context.store, tenant) is not None:
-        with with_key_path(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
+        with refusals_at(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
             check_size(context.store, tenant, app, https, given)
     services = sample_services(tenant, app, specs)
     deployed = context.store.table(objects.Service).by("app", (tenant, app))
@@ -150,7 +150,7 @@ async def _validate(
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
     if problem:
-        with with_key_path(problem.path):
+        with refusals_at(problem.path):
             raise Refused(problem.message)
     return own, contents
 

@@ -12,7 +12,7 @@ from daemon.state import lookup
 from daemon.state.endpoints import frontend_of
 from daemon.state.tenants import isolated_tenants
 from net.addresses import ipv4_of
-from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World, is_in_cidr
+from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, PolicyEvaluator, Verdict, is_in_cidr
 from net.model import Frontend
 from net.policy import PROTOCOLS
 from proto import control_pb2 as control
@@ -53,7 +53,7 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
     values = (policy_value(policy) for policy in unfiltered(store).table(objects.Policy))
     shown = store.table(objects.Policy)
     policies = (policy if policy.policy_id in shown else replace(policy, name=_HIDDEN) for policy in values)
-    return World(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
+    return PolicyEvaluator(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
 
 
 def networks_of(store: Store) -> dict[str, objects.Network]:
@@ -117,22 +117,24 @@ def party_of_service(store: Store, service: objects.Service) -> Party:
 
 
 def _by_address(store: Store, address: str) -> Party:
-    ours = address
+    cluster_address = address
     for cluster in store.table(objects.Cluster):
         if ":" in address:
-            ours = ipv4_of(cluster.network.ipv6_prefix, address) or address
-    tasks = store.table(objects.Task).by("address", ours)
+            cluster_address = ipv4_of(cluster.network.ipv6_prefix, address) or address
+    tasks = store.table(objects.Task).by("address", cluster_address)
     for task in tasks:
         return party_of_task(store, task)
     for service in store.table(objects.Service):
-        if service.vip and service.vip == ours:
+        if service.vip and service.vip == cluster_address:
             return party_of_service(store, service)
     for node in store.table(objects.Node):
-        if ours in (node.address, node.network.tunnel_address):
+        if cluster_address in (node.address, node.network.tunnel_address):
             return Party(HOST, node.address, f"host {node.meta.name}")
     if store is not unfiltered(store):
         for cluster in store.table(objects.Cluster):
-            if is_in_cidr(ours, cluster.network.host_pool) or is_in_cidr(ours, cluster.network.vip_pool):
+            if is_in_cidr(cluster_address, cluster.network.host_pool) or is_in_cidr(
+                cluster_address, cluster.network.vip_pool
+            ):
                 raise hidden_address(address)
     return Party(OUTSIDE, address, address)
 

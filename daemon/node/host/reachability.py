@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from daemon.node.host.safe_values import SafeValues
 from daemon.node.host.view import HostView
-from net.firewall.policy import TASK, Connection, Party, Policies, World
+from net.firewall.policy import TASK, Connection, Party, Policies, PolicyEvaluator
 from net.model import NetworkInfo
 from proto.objects_pb2 import Frontend
 
@@ -37,7 +37,7 @@ class Reachability:
     def allows(self, caller: Frontend, target: Frontend, port: int) -> bool:
         """Returns whether `caller` may open a TCP connection to `port` of `target`."""
         connection = Connection(self._party(caller, "from"), self._party(target, "to"), "tcp", port)
-        return World(self.policies, self.networks).verdict(connection).allowed
+        return PolicyEvaluator(self.policies, self.networks).verdict(connection).allowed
 
     def _party(self, service: Frontend, end: str) -> Party:
         """Returns one end of a connection. `end` stands in for the address, which only detects calls to self."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from daemon.node.errors import Refused, with_key_path
+from daemon.node.errors import Refused, refusals_at
 from daemon.node.host.safe_values import SafeValues
 from daemon.state.endpoints import frontend_with
 from net import model
@@ -52,7 +52,7 @@ def check_network(app: control.AppSpec) -> None:
         part, error = found
         rules = _rule_paths(desired, part.owner_id)
         below = (*_KEYS[faults.POLICY], *rules[part]) if part in rules else _KEYS.get(part.name, ())
-        with with_key_path(("services", part.owner_id, *below)):
+        with refusals_at(("services", part.owner_id, *below)):
             raise Refused(f"hosts cannot apply service {app.name}/{part.owner_id}: {error}")
 
 
@@ -72,7 +72,7 @@ def check_policies(policies: Mapping[int, objects.Policy]) -> None:
     desired = _host_with(frontends)
     if (found := _first_fault(desired, values.boundary.faults)) is not None:
         part, error = found
-        with with_key_path(("policies", int(part.owner_id), *_rule_paths(desired, part.owner_id).get(part, ()))):
+        with refusals_at(("policies", int(part.owner_id), *_rule_paths(desired, part.owner_id).get(part, ()))):
             raise Refused(f"hosts cannot apply policy {policies[int(part.owner_id)].meta.name}: {error}")
 
 

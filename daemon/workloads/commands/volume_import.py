@@ -16,7 +16,7 @@ from daemon.state.storage_changes import require
 from daemon.state.tasks import named_volumes
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import is_template, users_of
-from daemon.state.volumes import bind, check_found, check_unused
+from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
@@ -44,12 +44,12 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     if volume.HasField("refill"):
         raise Refused(f"{name} is being restored from the trash", Kind.NOT_POSSIBLE)
     require(draft, volume, DriverCapability.FILES, "be imported into")
-    check_found(volume)
+    check_data_not_missing(volume)
     check_unused(volume, store.table(objects.Task))
     wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
     if volume.node_id and wanted not in ("", volume.node_id):
-        held = store.get(objects.Node, volume.node_id)
-        raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
+        holder = store.get(objects.Node, volume.node_id)
+        raise Refused(f"{name} is on {holder.meta.name if holder else volume.node_id} already", Kind.NOT_POSSIBLE)
     if not volume.node_id:
         bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
     clear_holder(volume)

@@ -15,7 +15,7 @@ from daemon.state.services import has_own_volumes, slots_of
 from daemon.state.storage_changes import grow, require
 from daemon.state.trash import entries_of_app, has_trash, mark_removed, new_record
 from daemon.state.volume_group import Group, is_template, users_of
-from daemon.state.volumes import bind, check_found, check_unused, clones_of
+from daemon.state.volumes import bind, check_data_not_missing, check_unused, clones_of
 from daemon.state.voters import few_voters_warning, why_no_majority_without
 from daemon.workloads.commands.adoption import adopt
 from daemon.workloads.commands.conversion import convert
@@ -100,7 +100,7 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
     """Returns the volume's node id and the export request to send there. Raises Refused."""
     volume = find_volume(store, request.volume)
     require(Draft(store, 0, str), volume, DriverCapability.FILES, "be exported")
-    check_found(volume)
+    check_data_not_missing(volume)
     if not volume.node_id:
         raise _refusal(volume, "has no data yet")
     if not request.snapshot and not request.live:
@@ -137,7 +137,7 @@ def _check_single(draft: Draft, volume: Volume) -> None:
 def _check_open(draft: Draft, volume: Volume) -> Node:
     _check_single(draft, volume)
     require(draft, volume, DriverCapability.SNAPSHOT, "take snapshots")
-    check_found(volume)
+    check_data_not_missing(volume)
     node = draft.store.get(Node, volume.node_id)
     if not volume.created:
         raise _refusal(volume, "has no data yet")
@@ -226,7 +226,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         take_found(draft, volume, target)
         return
     if not claims.complete_copies(volume) or not force:
-        check_found(volume)
+        check_data_not_missing(volume)
     if volume.node_id == target.meta.id:
         Group(draft, volume, nodes).give_up_move("an operator has cancelled it")
         volume.ClearField("failure")

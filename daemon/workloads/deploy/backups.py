@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from daemon.node.errors import Refused, with_key_path
+from daemon.node.errors import Refused, refusals_at
 from daemon.state.backups import find_target, policy_of
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -21,7 +21,7 @@ from spec.volumes.users import DUMP_OF_JOB, backup_problems
 
 def check_policy(store: Store, tenant: str, name: str, spec: control.VolumeSpec) -> None:
     if spec.HasField("backup"):
-        with with_key_path(("volumes", name, "x-fairway", "backup", "to")):
+        with refusals_at(("volumes", name, "x-fairway", "backup", "to")):
             require_level(store, SITES_LEVEL, "backups of volumes")
             find_target(store, spec.backup.target, tenant)
 
@@ -41,12 +41,12 @@ def check_hooks(store: Store, app: control.AppSpec) -> None:
     for name, spec in sorted(app.services.items()):
         if not spec.HasField("backup"):
             continue
-        with with_key_path(("services", name, "x-fairway", "backup")):
+        with refusals_at(("services", name, "x-fairway", "backup")):
             require_level(store, SITES_LEVEL, "backups of volumes")
             if needs_recovery_level(spec.backup):
                 require_level(store, RECOVERY_LEVEL, RECOVERY_KEYS)
     for name, problem in backup_problems(app, is_shipped=True):
-        with with_key_path(("services", name, "x-fairway", "backup")):
+        with refusals_at(("services", name, "x-fairway", "backup")):
             raise Refused(f"service {name} {problem}")
 
 

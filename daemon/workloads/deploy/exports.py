@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.node.errors import Kind, Refused, with_key_path
+from daemon.node.errors import Kind, Refused, refusals_at
 from daemon.state.export_permission import has_export, may_export
 from daemon.state.exports import EXPORTS_MAX
 from daemon.state.permissions import EXPORT, HostAccess, Requester
@@ -16,11 +16,11 @@ from raft.view import unfiltered
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken."""
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
-    ask = HostAccess(EXPORT)
-    askers = (Requester.deploying(store, tenant, app.name, name) for name in names)
-    if missing := [asker for asker in askers if not may_export(store, asker)]:
-        problems = [f"  service {requester.service} wants to {ask.description}" for requester in missing]
-        commands = [f"  {ask.command(requester)}" for requester in missing]
+    access = HostAccess(EXPORT)
+    requesters = (Requester.deploying(store, tenant, app.name, name) for name in names)
+    if missing := [requester for requester in requesters if not may_export(store, requester)]:
+        problems = [f"  service {requester.service} wants to {access.description}" for requester in missing]
+        commands = [f"  {access.command(requester)}" for requester in missing]
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
     services = unfiltered(store).table(objects.Service)
@@ -32,7 +32,7 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     if count:
         for name in sorted(app.services):
             if _takes_gateway_port(app.services[name]):
-                with with_key_path(("services", name, "ports")):
+                with refusals_at(("services", name, "ports")):
                     raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
     if names and any(
         (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes)

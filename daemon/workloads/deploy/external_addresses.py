@@ -41,15 +41,19 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     commands = []
     of_app = Requester.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
-        asker = replace(of_app, service=name)
+        requester = replace(of_app, service=name)
         limits = (permission for permission in permissions_of(store) if permission.kind == ADDRESS and permission.limit)
-        if not is_strict(store) and not asker.is_strict and not any(applies(limit, asker, "") for limit in limits):
+        if (
+            not is_strict(store)
+            and not requester.is_strict
+            and not any(applies(limit, requester, "") for limit in limits)
+        ):
             continue
         deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
-        for ask in _not_allowed(store, asker, app.services[name]):
-            if deployed is None or ask.value not in deployed.spec.floating_addresses:
-                problems.append(f"  service {name} wants to {ask.description}")
-                commands.append(f"  {ask.command(asker)}")
+        for access in _not_allowed(store, requester, app.services[name]):
+            if deployed is None or access.value not in deployed.spec.floating_addresses:
+                problems.append(f"  service {name} wants to {access.description}")
+                commands.append(f"  {access.command(requester)}")
     if problems:
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
@@ -57,20 +61,20 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each floating address that is accepted without a permission."""
-    asker = Requester(app.tenant or DEFAULT_TENANT, app.name, name)
-    for ask in _not_allowed(store, asker, app.services[name]):
+    requester = Requester(app.tenant or DEFAULT_TENANT, app.name, name)
+    for access in _not_allowed(store, requester, app.services[name]):
         yield (
-            f"it takes the floating address {ask.value} from any other machine that has it; "
-            f"if that is intended, run `{ask.command(asker)}`"
+            f"it takes the floating address {access.value} from any other machine that has it; "
+            f"if that is intended, run `{access.command(requester)}`"
         )
 
 
-def _not_allowed(store: Store, asker: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
+def _not_allowed(store: Store, requester: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
     """Returns the addresses that lack a permission. For an isolated tenant, its grant is the permission."""
     asked = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
-    if not asked or isolated_tenant(store, asker.tenant) is not None:
+    if not asked or isolated_tenant(store, requester.tenant) is not None:
         return []
-    return denied_access(asked, asker, "", None, permissions_of(store))
+    return denied_access(asked, requester, "", None, permissions_of(store))
 
 
 def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:

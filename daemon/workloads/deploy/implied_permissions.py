@@ -58,10 +58,10 @@ def missing_implied_permissions(store: Store, app: control.AppSpec, name: str) -
     asked = implied_access(store, tenant, app.services[name], app.services)
     if not asked:
         return []
-    asker = Requester.deploying(store, app.tenant, app.name, name)
+    requester = Requester.deploying(store, app.tenant, app.name, name)
     permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
-    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
+    nodes = [node for node in nodes if not host_refusal(node, requester.tenant)] or nodes
     for service_name in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
         own = required_access(app.services[service_name].container)
         wanted = constraints.parse_all(app.services[service_name].constraints)
@@ -69,43 +69,45 @@ def missing_implied_permissions(store: Store, app: control.AppSpec, name: str) -
             node
             for node in nodes
             if constraints.first_refusal(wanted, node) is None
-            and not denied_on_node(node, own, replace(asker, service=service_name), permissions)
+            and not denied_on_node(node, own, replace(requester, service=service_name), permissions)
         ] or nodes
-    missing = {ask for node in nodes for ask in denied_on_node(node, asked, asker, permissions)}
-    deployed = deployed_specs(store, asker)
-    tolerant = name in deployed and not is_strict(store) and not asker.is_strict
+    missing = {access for node in nodes for access in denied_on_node(node, asked, requester, permissions)}
+    deployed = deployed_specs(store, requester)
+    tolerant = name in deployed and not is_strict(store) and not requester.is_strict
     had = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
-    return [MissingPermission(ask, ask in had) for ask in asked if ask in missing]
+    return [MissingPermission(access, access in had) for access in asked if access in missing]
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
     for missing in missing_implied_permissions(store, app, name):
-        asker = Requester.deploying(store, app.tenant, app.name, name)
-        yield f"it wants to {missing.ask.description}; a new service would need `{missing.ask.command(asker)}`"
+        requester = Requester.deploying(store, app.tenant, app.name, name)
+        yield f"it wants to {missing.ask.description}; a new service would need `{missing.ask.command(requester)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
     """Raises Refused (DENIED) unless a debug container may join the task's namespaces and trace its processes."""
-    asker = Requester.of(task)
+    requester = Requester.of(task)
     container = spec_of(task).container
-    deployed = deployed_specs(store, asker)
+    deployed = deployed_specs(store, requester)
     asked = (
         [*_reachable(container), *_access_by_joining(container, deployed)]
-        if is_strict(store) or asker.is_strict
+        if is_strict(store) or requester.is_strict
         else []
     )
     owner = deployed.get(container.sharing.processes, spec_of(task)).container
     if owner.host_processes and not container.privileged:
         asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
-    if missing := denied_on_node(node, asked, asker, permissions_of(store)):
-        needed = " or ".join(f"{ask.description} (`{ask.command(asker)}`)" for ask in dict.fromkeys(missing))
+    if missing := denied_on_node(node, asked, requester, permissions_of(store)):
+        needed = " or ".join(
+            f"{access.description} (`{access.command(requester)}`)" for access in dict.fromkeys(missing)
+        )
         raise Refused(f"the task's host does not let a container for debugging {needed}", Kind.DENIED)
 
 
-def deployed_specs(store: Store, asker: Requester) -> Specs:
-    services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
+def deployed_specs(store: Store, requester: Requester) -> Specs:
+    services = store.table(objects.Service).by("app", (requester.tenant, requester.app))
     return {service.meta.name: service.spec for service in services if not service.removing}
 
 
@@ -125,7 +127,7 @@ def implied_access(
         if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):
             found.append(HostAccess(LOG_RECEIVER, str(receiver)))
     named = required_access(container) if found else ()
-    return [ask for ask in dict.fromkeys(found) if ask not in named]
+    return [access for access in dict.fromkeys(found) if access not in named]
 
 
 def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
@@ -137,14 +139,14 @@ def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Itera
         (container.network_of, HOST_NETWORK),
     ):
         if owner in others:
-            for ask in _reachable(others[owner].container):
-                if kind in (None, ask.kind):
-                    yield replace(ask, why=f"by joining {owner}")
+            for access in _reachable(others[owner].container):
+                if kind in (None, access.kind):
+                    yield replace(access, why=f"by joining {owner}")
 
 
 def _reachable(container: objects.ContainerSpec) -> list[HostAccess]:
     """Returns the access usable from inside the container. That excludes the log receiver, which the daemon dials."""
-    return [ask for ask in required_access(container) if ask.kind != LOG_RECEIVER]
+    return [access for access in required_access(container) if access.kind != LOG_RECEIVER]
 
 
 def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[HostAccess]:

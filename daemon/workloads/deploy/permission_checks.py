@@ -60,21 +60,23 @@ def check_permissions(
     of_app = Requester.deploying(store, app.tenant, app.name, "")
     for name in sorted(app.services if names is None else names):
         spec = app.services[name]
-        asker = replace(of_app, service=name)
-        node, lacking = _closest_host(nodes, spec, asker, permissions)
-        for ask in lacking:
-            missing.append(f"service {name} wants to {ask.description}")
-            allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
+        requester = replace(of_app, service=name)
+        node, lacking = _closest_host(nodes, spec, requester, permissions)
+        for access in lacking:
+            missing.append(f"service {name} wants to {access.description}")
+            allowing.append((access, requester, node if access.kind in PATHS and len(nodes) > 1 else ""))
         for missing_permission in missing_implied_permissions(store, app, name):
             if not missing_permission.tolerated:
                 missing.append(f"service {name} wants to {missing_permission.ask.description}")
-                allowing.append((missing_permission.ask, asker, ""))
+                allowing.append((missing_permission.ask, requester, ""))
     if not missing:
         return
     commands = [
-        ask.command(asker, node)
-        for ask, asker, node in allowing
-        if not any(covers(other, ask) and other != ask and place == node for other, _, place in allowing)
+        host_access.command(asker, node)
+        for host_access, asker, node in allowing
+        if not any(
+            covers(other, host_access) and other != host_access and place == node for other, _, place in allowing
+        )
     ]
     lines = ["no host allows this yet:", *(f"  {line}" for line in missing[:SHOWN_MAX])]
     if len(missing) > SHOWN_MAX:
@@ -103,7 +105,7 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
 def _closest_host(
     nodes: Sequence[objects.Node],
     spec: objects.ServiceSpec,
-    asker: Requester,
+    requester: Requester,
     permissions: Sequence[objects.Permission],
 ) -> tuple[str, list[HostAccess]]:
     """Returns the name of the host that lacks the fewest of the service's permissions, and those it lacks."""
@@ -111,11 +113,11 @@ def _closest_host(
     if not asked or not nodes:
         return "", []
     wanted = constraints.parse_all(spec.constraints)
-    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
+    nodes = [node for node in nodes if not host_refusal(node, requester.tenant)] or nodes
     possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
     found = []
     for node in possible:
-        missing = denied_on_node(node, asked, asker, permissions)
+        missing = denied_on_node(node, asked, requester, permissions)
         if not missing:
             return "", []
         found.append((node.meta.name, missing))
@@ -124,15 +126,20 @@ def _closest_host(
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each kind of host access that is granted only because no operator has limited it."""
-    asked = [ask for ask in required_access(app.services[name].container) if ask.kind in LIMITED]
-    if not asked or (asker := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
+    asked = [access for access in required_access(app.services[name].container) if access.kind in LIMITED]
+    if not asked or (requester := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
         return
     decided = {
-        permission.kind for permission in permissions_of(store) if applies(permission, asker, permission.node_id)
+        permission.kind for permission in permissions_of(store) if applies(permission, requester, permission.node_id)
     }
-    for ask in asked:
-        if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
-            yield f"it may {ask.description}, as may every service until `fairway allow limit {KIND_NAMES[ask.kind]}`"
+    for host_access in asked:
+        if host_access.kind not in decided and (
+            host_access.kind != CAPABILITY or host_access.value in HOST_CAPABILITIES
+        ):
+            yield (
+                f"it may {host_access.description}, "
+                f"as may every service until `fairway allow limit {KIND_NAMES[host_access.kind]}`"
+            )
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:

@@ -31,7 +31,7 @@ from daemon.state.trash import (
     settings_of,
 )
 from daemon.state.volume_group import Group, is_template
-from daemon.state.volumes import bind, check_found, clones_of, is_changing
+from daemon.state.volumes import bind, check_data_not_missing, clones_of, is_changing
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import host_for, plan_imported, volume_to_fill
 from daemon.workloads.commands.volumes import begin_roll_back, check_new_snapshot
@@ -304,7 +304,7 @@ class _Restoring:
         draft = self._draft
         if not (can_be_kept(volume) or volume.storage.driver == CSI):
             raise Refused(f"volume {full_name(volume)} is not a local, image or CSI volume", Kind.NOT_POSSIBLE)
-        check_found(volume)
+        check_data_not_missing(volume)
         self._check_up(source.volume)
         if not volume.node_id:
             bind(draft, volume, self._nodes[host_for(draft, volume)])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from net.firewall.policy import Connection, Party, Policies, Verdict, World
+from net.firewall.policy import Connection, Party, Policies, PolicyEvaluator, Verdict
 from net.model import DesiredNetwork, Endpoint, Frontend, Host, NetworkConfig, NetworkInfo, Port
 from net.policy import Peer, Policy, PolicyPort, PolicyRule, Selector
 
@@ -102,7 +102,7 @@ def random_world(chance: random.Random) -> DesiredNetwork:
 def verdict_of(desired: DesiredNetwork, connection: Connection) -> Verdict:
     networks = {each.network_id: each for each in desired.networks}
     policies = Policies(desired.policies, desired.isolated_tenants)
-    return World(policies, networks, desired.config.trusted_cidrs).verdict(connection)
+    return PolicyEvaluator(policies, networks, desired.config.trusted_cidrs).verdict(connection)
 
 
 def task(desired: DesiredNetwork, endpoint: Endpoint) -> Party:

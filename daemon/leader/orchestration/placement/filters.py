@@ -338,11 +338,13 @@ def permission_filters(
     asked = required_access(spec_of(task).container)
     if not asked:
         return
-    asker = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
-    key = (*asked, asker, *(permission.SerializeToString(deterministic=True) for permission in permissions))
-    column, is_missing = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
-    for ask in dict.fromkeys(ask for refused in is_missing for ask in asked if ask in refused):
-        refuses = np.array([ask in refused for refused in is_missing], dtype=np.bool_)[column]
-        reason = f"let it {ask.description}"
-        remedy = f"`{ask.command(asker, '{host}')}`"
+    requester = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
+    key = (*asked, requester, *(permission.SerializeToString(deterministic=True) for permission in permissions))
+    column, is_missing = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, requester, permissions)))
+    for access in dict.fromkeys(
+        host_access for refused in is_missing for host_access in asked if host_access in refused
+    ):
+        refuses = np.array([access in refused for refused in is_missing], dtype=np.bool_)[column]
+        reason = f"let it {access.description}"
+        remedy = f"`{access.command(requester, '{host}')}`"
         yield Filter(Refusal(reason, f"does not {reason}", f"do not {reason}", remedy), refuses)

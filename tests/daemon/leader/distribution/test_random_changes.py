@@ -21,7 +21,7 @@ from daemon.state import endpoints as derived
 from daemon.state.draft import Draft
 from daemon.state.tasks import ended
 from daemon.workloads.commands.services import plan_remove_app
-from net.firewall.policy import TASK, Connection, Party, Policies, World
+from net.firewall.policy import TASK, Connection, Party, Policies, PolicyEvaluator
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostState
@@ -128,7 +128,7 @@ def needed(model: ClusterModel, node: objects.Node) -> set[str]:
     store = model.store
     services = {each.service_id: frontend_value(each) for each in derived.frontends(store)}
     networks = {each.meta.id: network_value(each) for each in store.table(objects.Network)}
-    world = World(Policies(map(policy_value, store.table(objects.Policy))), networks)
+    world = PolicyEvaluator(Policies(map(policy_value, store.table(objects.Policy))), networks)
 
     def party(each: objects.Endpoint) -> Party:
         return Party(TASK, each.address, "", services.get(each.service_id), tuple(each.networks))
