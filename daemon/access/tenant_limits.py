@@ -121,8 +121,8 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
 
 def _references(spec: objects.ServiceSpec) -> Iterator[tuple[Any, str]]:
     yield from ((objects.TaskFile, mount.file_id) for mount in all_files(spec))
-    yield from ((objects.Volume, volume) for volume in spec.external_volumes.values())
-    yield from ((objects.Network, network) for network in spec.external_networks.values())
+    yield from ((objects.Volume, volume_id) for volume_id in spec.external_volumes.values())
+    yield from ((objects.Network, network_id) for network_id in spec.external_networks.values())
 
 
 def _not_granted(access: Access, service: objects.Service, used: str) -> Refused:

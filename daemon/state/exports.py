@@ -35,7 +35,7 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
     found = []
     for frontend in filter(None, (frontend_of(store, service) for service in services)):
         stored = filter(None, (store.get(objects.Network, network_id) for network_id in frontend.networks))
-        entry = entry_for(frontend, region, policies, {service.meta.id: network_value(service) for service in stored})
+        entry = entry_for(frontend, region, policies, {network.meta.id: network_value(network) for network in stored})
         entry.isolated = entry.tenant in isolated
         found += [entry] if entry.ports else []
     # A report that is too large would be refused whole, so the largest entries give way.

@@ -177,7 +177,7 @@ def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, li
     for service in (*table.by("app", app), *others):
         spec = spec_for(service, volume)
         stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
-        together = [draft.get(Volume, service.meta.id) or service for service in stored if service is not None]
+        together = [draft.get(Volume, volume.meta.id) or volume for volume in stored if volume is not None]
         if any(service.meta.id == volume.meta.id for service in together):
             yield service, together
 

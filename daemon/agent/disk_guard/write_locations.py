@@ -68,7 +68,7 @@ class WriteLocations:
         }
         digests = {task.image_digest for task in tasks}
         self._layers = {key: path for key, path in self._layers.items() if key in keys}
-        self._image_volumes = {digest: volume for digest, volume in self._image_volumes.items() if digest in digests}
+        self._image_volumes = {digest: paths for digest, paths in self._image_volumes.items() if digest in digests}
         if self._containerd is None:
             self._containerd = max(await self._runtime.spaces.folders(), default=None)
         complete = True

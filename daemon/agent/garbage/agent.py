@@ -129,7 +129,7 @@ class GarbageCollector:
     def cleanup_advice(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""
         systems = {item.file_system for item in self._seen}
-        return {file_system: garbage_plan.format_freeing(self._seen, file_system) for file_system in systems}
+        return {system_id: garbage_plan.format_freeing(self._seen, system_id) for system_id in systems}
 
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False

@@ -81,7 +81,7 @@ class HttpServices:
                     service.service_id, []
                 )
                 ports |= {(address, mesh_port(service)) for address in (service.vip, *tasks) if address}
-            addresses = frozenset(address for member in self.members.values() for address in member)
+            addresses = frozenset(address for of_service in self.members.values() for address in of_service)
             self._mesh = basis, Mesh(addresses, frozenset(ports))
         return self._mesh[1]
 

@@ -83,7 +83,12 @@ class Channels:
     def offered(self, service_id: str, networks: Iterable[str]) -> frozenset[Channel]:
         """Returns the channels that a service is offered on. `networks` are those of its endpoints."""
         sides = self._sides.get(service_id, ())
-        channels = {EVERYTHING, service_channel(service_id), *sides, *(("network", network) for network in networks)}
+        channels = {
+            EVERYTHING,
+            service_channel(service_id),
+            *sides,
+            *(("network", network_id) for network_id in networks),
+        }
         if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
             channels.add(PUBLIC)
         if (service := self._services.get(service_id)) is not None:

@@ -103,7 +103,7 @@ def _absent_of(task: objects.Task) -> tuple[str, ...]:
 
 def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, PendingWork]:
     planned = {}
-    for service_id in sorted(scope.services, key=lambda service: _planning_order(draft.store, service)):
+    for service_id in sorted(scope.services, key=lambda service_id: _planning_order(draft.store, service_id)):
         if draft.full:
             break
         pending_work = draft.isolate(

@@ -78,10 +78,10 @@ class Sweep:
             count = WEIGHT_MAX // SLOT_WEIGHT
             for first in range(0, len(slots), count):
                 yield Scope({service_id: set(slots[first : first + count])}), WEIGHT_MAX
-        yield from ((Scope(nodes={node}), 1) for node in sorted(everything.nodes))
-        yield from ((Scope(volumes={volume}), 2) for volume in sorted(everything.volumes))
+        yield from ((Scope(nodes={node_id}), 1) for node_id in sorted(everything.nodes))
+        yield from ((Scope(volumes={volume_id}), 2) for volume_id in sorted(everything.volumes))
         yield from ((Scope(apps={app}), 5) for app in sorted(everything.apps))
-        yield from ((Scope(files={file}), 1) for file in sorted(everything.files))
+        yield from ((Scope(files={file_id}), 1) for file_id in sorted(everything.files))
 
     def _slots(self, service: objects.Service) -> set[int]:
         """Returns all slots that have a task or may need one."""

@@ -41,7 +41,9 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
     elif 0 < count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
         reason = f"fewer than three hosts vote: {NOT_REDUNDANT}"
         yield Problem(names.MAJORITY_AT_RISK, cluster, reason, add_voter_advice(context.store.table(objects.Node)))
-    of_hosts, of_routes = (authority - context.now_unix_ms if authority else None for authority in context.authorities)
+    of_hosts, of_routes = (
+        expires_ms - context.now_unix_ms if expires_ms else None for expires_ms in context.authorities
+    )
     for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
         yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
     for finding in doctor.webhook_findings(context.store.table(Webhook), cluster.rehearsal):

@@ -169,7 +169,7 @@ def _targets(store: Store, request: history.ReadHistoryRequest) -> Iterator[tupl
                 by_app = owners()
                 app = (store.get(objects.App, target) or lookup.find_app(store, target)) if target else None
                 keys = [(tenant_of(app), app.meta.name)] if app is not None else by_app
-                yield from ((owner_id, "") for key in keys for owner_id in by_app.get(key, ()))
+                yield from ((owner, "") for key in keys for owner in by_app.get(key, ()))
             else:
                 yield _one_target(store, kind, target)
         except Refused as refusal:

@@ -93,7 +93,7 @@ class UsageMetrics:
         for slot, count in sample.oom_kills.items():
             self._totals(slot, now_s).oom_kills += count
         self._services = {
-            key: service for key, service in self._services.items() if now_s - service.seen_s < SERVICE_KEPT_S
+            key: totals for key, totals in self._services.items() if now_s - totals.seen_s < SERVICE_KEPT_S
         }
 
     def _note_services(self, now_s: float) -> None:

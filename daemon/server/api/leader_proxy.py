@@ -200,7 +200,7 @@ class Forwarder:
 def _metadata(caller: Caller) -> tuple[tuple[str, str], ...]:
     of_regions = (REGION, caller.region), (BEHALF_KEY, caller.peer.on_behalf if caller.peer is not None else "")
     usual = (CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)
-    return *usual, *(region for region in of_regions if region[1])
+    return *usual, *(header for header in of_regions if header[1])
 
 
 def _was_forwarded(context: Context) -> bool:

@@ -153,7 +153,7 @@ class AppFiles:
             own = [] if newest.generated else [version for version in versions if version.app == self.app]
             specs = (service.spec for service in services.by("app", (self.tenant, self.app)) if not service.removing)
             mounted = {mount.file_id for spec in specs for mount in all_files(spec)}
-            return next((service for service in reversed(own) if service.meta.id in mounted), newest)
+            return next((file for file in reversed(own) if file.meta.id in mounted), newest)
         users = (
             user
             for version in versions

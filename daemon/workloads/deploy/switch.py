@@ -68,7 +68,7 @@ def awaited_by_routes(services: Iterable[Service], starting: Set[str]) -> Set[st
     """Returns the starting services that the new routes lead to, or all if the app will have no routes."""
     staying = [service for service in services if service.spec.http.routes and not service.transition.retiring]
     targets = (targets_of(route, service.meta.name) for service in staying for route in service.spec.http.routes)
-    return starting & {name for target in targets for _, name, _ in target} if staying else starting
+    return starting & {name for backends in targets for _, name, _ in backends} if staying else starting
 
 
 def protections_of(route: Route) -> set[str]:

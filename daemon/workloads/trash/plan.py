@@ -116,7 +116,7 @@ def _group_evictable(entries: Iterable[Entry], key_of: Callable[[Volume], K]) ->
 
 def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
     runs = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_TASK_ENDED)
-    for group in _group_evictable(runs, lambda run: (run.meta.tenant, run.app, run.anonymous.key)).values():
+    for group in _group_evictable(runs, lambda volume: (volume.meta.tenant, volume.app, volume.anonymous.key)).values():
         yield from group[:-ENDED_TASKS_MAX]
     for group in _group_evictable(
         (entry for entry in entries if not entry.is_whole), lambda entry: entry.meta.id
@@ -145,7 +145,7 @@ def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
 def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields the images whose share of a pool was given to other volumes. Hosts watch the free space themselves."""
     images = (entry for entry in entries if entry.is_whole and entry.volume.storage.size_bytes)
-    for (node_id, name), group in _group_evictable(images, lambda image: (image.node_id, image.pool)).items():
+    for (node_id, name), group in _group_evictable(images, lambda volume: (volume.node_id, volume.pool)).items():
         reserved = store.table(Volume).grouped(_firm_reservations, (node_id, name))
         for pool in (store.get(Node, node_id) or Node()).description.storage.pools:
             if pool.name == name and pool.size_bytes:

@@ -90,7 +90,7 @@ def fixed_filters(
     filters = [_constraint_filter(hosts, constraint) for constraint in wanted]
     column, values = hosts.column("availability", availability_refusals)
     occurring = {refusal for refusals in values for refusal in refusals}
-    for refusal in sorted(occurring, key=lambda condition: (AVAILABILITY_ORDER.get(condition.kind, 9), condition.kind)):
+    for refusal in sorted(occurring, key=lambda refusal: (AVAILABILITY_ORDER.get(refusal.kind, 9), refusal.kind)):
         has = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
         filters.append(Filter(refusal, has[column]))
     for need in needs:

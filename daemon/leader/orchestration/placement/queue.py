@@ -350,9 +350,9 @@ class PlacementPass:
         tasks = self._draft.tasks_of(service_id)
         ending = (service, *sharing_services(self._draft, service)) if service is not None else ()
         rooms = [
-            budget_status(task, self._draft.tasks_of(task.meta.id), self._nodes).room
-            for task in ending
-            if has_budget(task.spec)
+            budget_status(service, self._draft.tasks_of(service.meta.id), self._nodes).room
+            for service in ending
+            if has_budget(service.spec)
         ]
         if rooms:
             return Spare(min(rooms), True)

@@ -67,7 +67,7 @@ class VolumeContext:
         copied = {volume.meta.id: volume for volume in self.draft.store.table(Volume).where(_is_copied)}
         for volume_id in self.takeovers.keys() - copied.keys():
             del self.takeovers[volume_id]
-        in_turn = [*(volume for volume in copied if volume not in self.takeovers), *self.takeovers]
+        in_turn = [*(volume_id for volume_id in copied if volume_id not in self.takeovers), *self.takeovers]
         for volume_id in in_turn[:EXAMINED_MAX]:
             self.takeovers.pop(volume_id, None)
             self.takeovers[volume_id] = boundary.run(volume_id, _why_no_takeover, copied[volume_id], self) or ""

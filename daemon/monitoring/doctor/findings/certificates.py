@@ -21,13 +21,13 @@ def certificate_findings(certificates: Sequence[Certificate], now_unix_ms: int) 
     for certificate in sorted(certificates, key=lambda certificate: certificate.meta.name):
         if certificate.own.problem:
             own.setdefault(tuple(certificate.own.file_ids), []).append(certificate)
-    yield from (_own_certificate_finding(certificate, now_unix_ms) for certificate in own.values())
+    yield from (_own_certificate_finding(group, now_unix_ms) for group in own.values())
     yield from filter(None, (_certificate_finding(certificate, now_unix_ms) for certificate in certificates))
 
 
 def _own_certificate_finding(users: Sequence[Certificate], now_unix_ms: int) -> Finding:
     own = users[0].own
-    hosts = format_list([user.meta.name for user in users])
+    hosts = format_list([certificate.meta.name for certificate in users])
     works_tomorrow = own.not_before_unix_ms <= now_unix_ms < own.not_after_unix_ms - 86_400_000
     advice = advice_on(users[0], f"deploy a new one, or run `fairway secret rotate {own.secret} FILE`")
     return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {own.problem}", advice)

@@ -50,7 +50,7 @@ class Hooks:
     async def around(self, tasks: Sequence[TaskHooks], problems: list[str]) -> AsyncIterator[None]:
         """Runs the `before` and `after` hooks around the block, and appends failures of `after` to `problems`."""
         async with contextlib.AsyncExitStack() as stack:
-            for task_id, hooks in sorted(tasks, key=lambda task: task[0]):
+            for task_id, hooks in sorted(tasks, key=lambda item: item[0]):
                 if hooks.HasField("before") or hooks.HasField("after"):
                     await stack.enter_async_context(self._around_one(task_id, hooks, problems))
             yield
