@@ -47,13 +47,13 @@ def measure(_sides: Sequence[str]) -> Report:
     require_skopeo()
     with tempfile.TemporaryDirectory(prefix="fairway-bench-") as name:
         folder = Path(name)
-        with registry(folder / "registry", _free_address()) as log, containerd(folder / "containerd") as to:
+        with registry(folder / "registry", _free_address()) as log, containerd(folder / "containerd") as socket_path:
             image = fill(log.address, folder)
             for run in range(RUNS):
                 wait_quiet()
-                found["fairway"].append(_fairway(to, image))
+                found["fairway"].append(_fairway(socket_path, image))
                 wait_quiet()
-                found["ctr"].append(_ctr(to, image))
+                found["ctr"].append(_ctr(socket_path, image))
                 target = folder / f"copy-{run}"
                 wait_quiet()
                 began = time.monotonic()
@@ -150,13 +150,13 @@ def _skopeo(source: str, target: str, *options: str) -> list[str]:
     return ["skopeo", "--insecure-policy", "copy", "-q", *options, source, target]
 
 
-def _fairway(to: Path, image: str) -> float:
-    text = output_of([sys.executable, "-m", "bench.pull_side", str(to), image], "Fairway's side")
+def _fairway(socket_path: Path, image: str) -> float:
+    text = output_of([sys.executable, "-m", "bench.pull_side", str(socket_path), image], "Fairway's side")
     return float(text)
 
 
-def _ctr(to: Path, image: str) -> float:
-    ctr = ["ctr", "-a", str(to), "-n", "ctr"]
+def _ctr(socket_path: Path, image: str) -> float:
+    ctr = ["ctr", "-a", str(socket_path), "-n", "ctr"]
     began = time.monotonic()
     output_of([*ctr, "image", "pull", "--plain-http", image], "ctr image pull")
     taken = time.monotonic() - began

@@ -100,7 +100,7 @@ def restore(options: argparse.Namespace) -> int:
         )
     if options.plan:
         return _show_plan(options, plan.plan, f"Restoring {name} would")
-    _agree(options, plan.plan, f"Restoring {name} will")
+    _confirm(options, plan.plan, f"Restoring {name} will")
     reply = _send(options, operation, first, plan_only=False)
     context = "" if options.no_context else store_context(_context_name(reply), reply)
     if options.output == "json":
@@ -131,7 +131,7 @@ def _end_rehearsal(options: argparse.Namespace) -> int:
     plan = cluster.ask(operation).EndRehearsal(control_pb2.EndRehearsalRequest(plan_only=True)).plan
     if options.plan:
         return _show_plan(options, plan, "Ending the rehearsal would")
-    _agree(options, plan, "Ending the rehearsal will")
+    _confirm(options, plan, "Ending the rehearsal will")
     reply = cluster.ask(operation).EndRehearsal(control_pb2.EndRehearsalRequest())
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -145,7 +145,7 @@ def recover(options: argparse.Namespace) -> int:
     plan = _recover(options, control_pb2.RecoverRequest(plan_only=True)).plan
     if options.plan:
         return _show_plan(options, plan, "Recovering on this host would")
-    _agree(options, plan, "Recovering on this host will")
+    _confirm(options, plan, "Recovering on this host will")
     reply = _recover(options, control_pb2.RecoverRequest(last_index=plan.last_index))
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -271,7 +271,7 @@ def _passphrase(operation: str, path: str) -> bytes:
 # ---- showing ------------------------------------------------------------------------------------
 
 
-def _print_contents(options: argparse.Namespace, path: Path, contents: backup_file.BackupContents, begin: str) -> None:
+def _print_contents(options: argparse.Namespace, path: Path, contents: backup_file.BackupContents, prefix: str) -> None:
     header = contents.header
     size_bytes = path.stat().st_size
     if options.output == "json":
@@ -288,7 +288,7 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
             }
         )
         return
-    print(f"{begin} {path} ({humanize.size(size_bytes)}).")
+    print(f"{prefix} {path} ({humanize.size(size_bytes)}).")
     counts = ", ".join(f"{table.replace('_', ' ')}: {count}" for table, count in sorted(contents.counts.items()))
     rows = (
         ("Cluster", f"{header.cluster_name} ({header.cluster_id})"),
@@ -299,17 +299,17 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
     print(details_text(rows, 10))
 
 
-def _show_plan(options: argparse.Namespace, plan: control_pb2.DisasterPlan, begin: str) -> int:
+def _show_plan(options: argparse.Namespace, plan: control_pb2.DisasterPlan, prefix: str) -> int:
     if options.output == "json":
         output.print_json(output.plain(plan))
     else:
-        _print_plan(plan, begin, sys.stdout)
+        _print_plan(plan, prefix, sys.stdout)
         _print_next(plan)
     return EXIT_OK
 
 
-def _print_plan(plan: control_pb2.DisasterPlan, begin: str, stream: TextIO) -> None:
-    for title, sentences in ((f"{begin} keep:", plan.kept), (f"{begin} lose:", plan.lost)):
+def _print_plan(plan: control_pb2.DisasterPlan, prefix: str, stream: TextIO) -> None:
+    for title, sentences in ((f"{prefix} keep:", plan.kept), (f"{prefix} lose:", plan.lost)):
         print(title, file=stream)
         for sentence in sentences:
             print(f"  - {sentence}", file=stream)
@@ -321,10 +321,10 @@ def _print_next(plan: control_pb2.DisasterPlan) -> None:
         print("\n".join(f"  - {sentence}" for sentence in plan.next))
 
 
-def _agree(options: argparse.Namespace, plan: control_pb2.DisasterPlan, begin: str) -> None:
+def _confirm(options: argparse.Namespace, plan: control_pb2.DisasterPlan, prefix: str) -> None:
     if options.yes:
         return
-    _print_plan(plan, begin, sys.stderr)
+    _print_plan(plan, prefix, sys.stderr)
     if not sys.stdin.isatty():
         raise CommandFailed(
             "", "cannot ask for confirmation without a terminal; check the result of --plan, then add --yes", EXIT_USAGE

@@ -39,7 +39,9 @@ def gateways_of(region: Region) -> list[str]:
 def concerns_imports(batch: ChangeBatch) -> bool:
     stored = (change.after or change.before for change in batch.changes)
     kinds = (Region, objects.Cluster)
-    return any(isinstance(e, kinds) or (isinstance(e, objects.Lease) and e.kind == IMPORT_VIP) for e in stored)
+    return any(
+        isinstance(item, kinds) or (isinstance(item, objects.Lease) and item.kind == IMPORT_VIP) for item in stored
+    )
 
 
 def region_items(store: Store) -> dict[str, HostItem]:

@@ -169,7 +169,7 @@ def _asks(spec: objects.ContainerSpec) -> Iterator[HostAccess]:
             yield HostAccess(CAPABILITY, name)
         if spec.seccomp_profile or spec.apparmor_profile:
             yield HostAccess(UNCONFINED)
-    for value in log_receivers.of_the_host(spec.logging):
+    for value in log_receivers.host_resources(spec.logging):
         yield HostAccess(LOG_RECEIVER, value)
     for kind, wanted in (
         (HOST_NETWORK, spec.host_network),

@@ -56,25 +56,25 @@ class TenantObjects:
         return self._grouped[kind].get(self.tenant, [])
 
 
-def _routes(held: TenantObjects) -> int:
-    services = (service for service in held.all(objects.Service) if not is_leaving(service))
+def _routes(owned: TenantObjects) -> int:
+    services = (service for service in owned.all(objects.Service) if not is_leaving(service))
     return sum(len(hosts_of(route)) for service in services for route in service.spec.http.routes)
 
 
-def _image_bytes(held: TenantObjects) -> int:
-    return sum({image.manifest_digest: image.size_bytes for image in held.all(objects.Image)}.values())
+def _image_bytes(owned: TenantObjects) -> int:
+    return sum({image.manifest_digest: image.size_bytes for image in owned.all(objects.Image)}.values())
 
 
-def sized_bytes(held: TenantObjects) -> int:
-    return disk_bytes(held.all(objects.Volume), held.all(objects.Service))
+def sized_bytes(owned: TenantObjects) -> int:
+    return disk_bytes(owned.all(objects.Volume), owned.all(objects.Service))
 
 
-def _written_bytes(held: TenantObjects) -> int:
-    return written_bytes(isolated_tenant(held.store, held.tenant))
+def _written_bytes(owned: TenantObjects) -> int:
+    return written_bytes(isolated_tenant(owned.store, owned.tenant))
 
 
-def _disk_bytes(held: TenantObjects) -> int:
-    return sized_bytes(held) + _written_bytes(held)
+def _disk_bytes(owned: TenantObjects) -> int:
+    return sized_bytes(owned) + _written_bytes(owned)
 
 
 def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
@@ -83,33 +83,33 @@ def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
     return excess(tenant, quota_of(store, tenant), "disk_bytes", used, used + more_bytes)
 
 
-def _tasks_asked_for(held: TenantObjects) -> int:
-    specs = (service.spec for service in held.all(objects.Service) if not is_leaving(service))
+def _tasks_asked_for(owned: TenantObjects) -> int:
+    specs = (service.spec for service in owned.all(objects.Service) if not is_leaving(service))
     return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
 
 
 # Field of Quota -> the kinds whose changes can raise it, and how it is counted.
 _COUNTED: dict[str, tuple[Any, Callable[[TenantObjects], int]]] = {
     "disk_bytes": ((objects.Volume, objects.Service), _disk_bytes),
-    "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
-    "services": (objects.Service, lambda held: sum(not is_leaving(service) for service in held.all(objects.Service))),
+    "networks": (objects.Network, lambda owned: len(owned.all(objects.Network))),
+    "services": (objects.Service, lambda owned: sum(not is_leaving(service) for service in owned.all(objects.Service))),
     "routes": (objects.Service, _routes),
     "files": (
         objects.TaskFile,
-        lambda held: len({(file.kind, file.meta.name) for file in held.all(objects.TaskFile) if not file.in_trash}),
+        lambda owned: len({(file.kind, file.meta.name) for file in owned.all(objects.TaskFile) if not file.in_trash}),
     ),
     "image_bytes": (objects.Image, _image_bytes),
 }
 
 
-def usage_of(held: TenantObjects) -> objects.Quota:
+def usage_of(owned: TenantObjects) -> objects.Quota:
     return objects.Quota(
-        **used_by_tasks(held.all(objects.Task))._asdict(),
-        **{name: count(held) for name, (_, count) in _COUNTED.items()},
-        published_ports=len(ports_of_tenant(held.store, held.tenant)),
-        volumes=sum(map(is_named, held.all(objects.Volume))),
-        store_bytes=stored_bytes(held.store, held.tenant),
-        written_bytes=_written_bytes(held) if isolated_tenant(held.store, held.tenant) else None,
+        **used_by_tasks(owned.all(objects.Task))._asdict(),
+        **{name: count(owned) for name, (_, count) in _COUNTED.items()},
+        published_ports=len(ports_of_tenant(owned.store, owned.tenant)),
+        volumes=sum(map(is_named, owned.all(objects.Volume))),
+        store_bytes=stored_bytes(owned.store, owned.tenant),
+        written_bytes=_written_bytes(owned) if isolated_tenant(owned.store, owned.tenant) else None,
     )
 
 

@@ -69,7 +69,7 @@ OPTION_BYTES_MAX = 4096
 JOURNAL_SOCKET = "/run/systemd/journal/socket"
 _PORTS = {"syslog": {"tcp": 514, "udp": 514, "tcp+tls": 6514}, "fluentd": {"tcp": 24224}}
 _KEYS = {"syslog": "syslog-address", "fluentd": "fluentd-address", "otlp": "otlp-endpoint"}
-_USUAL = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
+_DEFAULT_ADDRESSES = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
 _TEMPLATE = re.compile(r"\{\{\s*\.([A-Za-z]+)\s*\}\}")
 TAG_FIELDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
 
@@ -97,7 +97,7 @@ def address_of(driver: str, options: Mapping[str, str]) -> Address:
     """Returns the address that the driver sends to. Raises ValueError."""
     if driver == "journald":
         return Address("unix", JOURNAL_SOCKET)
-    text = options.get(_KEYS[driver], "") or _USUAL[driver]
+    text = options.get(_KEYS[driver], "") or _DEFAULT_ADDRESSES[driver]
     if driver == "fluentd" and "://" not in text:
         text = f"tcp://{text}"
     schemes = {"syslog": ("unix", "unixgram", "udp", "tcp", "tcp+tls"), "fluentd": ("tcp", "unix")}
@@ -127,7 +127,7 @@ def receiver_of(logging: _Logging) -> Address | None:
         return None
 
 
-def of_the_host(logging: _Logging) -> list[str]:
+def host_resources(logging: _Logging) -> list[str]:
     """Lists the host resources that a task's log forwarding uses.
 
     These are the host's sockets and ports, its metadata service, and files that are read for the task. The journal and

@@ -32,13 +32,14 @@ _OPERATION = "open the web page"
 
 def serve(options: argparse.Namespace) -> int:
     with _listener(options.port) as listener, contextlib.closing(connect(options)) as cluster:
-        about = cluster.read(_OPERATION).GetContext(GetContextRequest())
+        context = cluster.read(_OPERATION).GetContext(GetContextRequest())
         caller = (
-            cluster.read(_OPERATION).GetCaller(GetCallerRequest()).actor if about.has_leader else "the context's user"
+            cluster.read(_OPERATION).GetCaller(GetCallerRequest()).actor if context.has_leader else "the context's user"
         )
-        places = dict.fromkeys([*(cluster.target.addresses if cluster.target.pem else ()), *about.voter_addresses])
+        addresses = dict.fromkeys([*(cluster.target.addresses if cluster.target.pem else ()), *context.voter_addresses])
         voters = [
-            VoterAddress(host=host, api_port=port, join_port=about.join_port) for host, port in map(host_port, places)
+            VoterAddress(host=host, api_port=port, join_port=context.join_port)
+            for host, port in map(host_port, addresses)
         ]
         unused = [cluster]  # the first session reuses this connection, which avoids a second SSH login
 

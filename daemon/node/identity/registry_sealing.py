@@ -11,12 +11,12 @@ CONTEXT = "fairway/registry"
 
 
 def sealed_password(identity: Identity, registry: str, password: bytes) -> bytes:
-    """Raises Refused on a host without the cluster key."""
+    """Encrypts a registry's password. Raises Refused on a host without the cluster key."""
     return seal(_key(identity), password, _context(identity.cluster_id, registry))
 
 
 def opened_password(identity: Identity, registry: objects.Registry) -> str:
-    """Raises Refused on a host without the cluster key, or with a wrong one."""
+    """Decrypts a registry's password. Raises Refused on a host without the cluster key, or with a wrong one."""
     name = registry.meta.name
     try:
         plain = unseal(_key(identity), registry.sealed_password, registry_context(identity.cluster_id, registry))

@@ -23,55 +23,60 @@ from spec.volumes.trash import in_trash, is_named
 NO_APP = ""
 
 
-def plan_create_part(draft: Draft, tenant: str, asked: StandalonePart) -> bool:
-    """Creates it, and returns whether it existed already. Raises Refused: INVALID, or CONFLICT over the name."""
-    if problem := part_name_problem(asked.name):
-        raise Refused(f"{_kind_name(asked)} {problem}")
-    if problems := standalone_problems(asked.storage):
+def plan_create_part(draft: Draft, tenant: str, request: StandalonePart) -> bool:
+    """Creates a volume or network, and returns whether it existed already.
+
+    Raises Refused: INVALID, or CONFLICT over the name.
+    """
+    if problem := part_name_problem(request.name):
+        raise Refused(f"{_kind_name(request)} {problem}")
+    if problems := standalone_problems(request.storage):
         raise Refused("; ".join(map(str, problems)))
-    for part in _parts(draft.store, asked):
-        if part.meta.tenant == tenant and external_name(part) == asked.name:
+    for part in _parts(draft.store, request):
+        if part.meta.tenant == tenant and external_name(part) == request.name:
             if (
                 isinstance(part, objects.Volume)
-                and asked.HasField("storage")
-                and part.storage != with_explicit_file_system(asked.storage)
+                and request.HasField("storage")
+                and part.storage != with_explicit_file_system(request.storage)
             ):
-                raise Refused(f"volume {asked.name} exists with other options", Kind.CONFLICT)
-            if isinstance(part, objects.Volume) and asked.HasField("backup") and part.backup != asked.backup:
+                raise Refused(f"volume {request.name} exists with other options", Kind.CONFLICT)
+            if isinstance(part, objects.Volume) and request.HasField("backup") and part.backup != request.backup:
                 advice = f"`fairway volume backup {full_name(part)} --to TARGET --schedule CRON` changes them"
-                raise Refused(f"volume {asked.name} exists with other settings for backups; {advice}", Kind.CONFLICT)
+                raise Refused(f"volume {request.name} exists with other settings for backups; {advice}", Kind.CONFLICT)
             if part.app == NO_APP:
                 return True
-            raise Refused(f"app {part.app} has a {_kind_name(asked)} {asked.name} already; use that one", Kind.CONFLICT)
-    if not asked.network:
-        _create_volume(draft, tenant, asked)
+            raise Refused(
+                f"app {part.app} has a {_kind_name(request)} {request.name} already; use that one", Kind.CONFLICT
+            )
+    if not request.network:
+        _create_volume(draft, tenant, request)
         return False
     meta = objects.Meta(
         id=draft.new_id(),
-        name=asked.name,
+        name=request.name,
         tenant=tenant,
-        labels=asked.labels,
+        labels=request.labels,
         created_unix_ms=draft.now_unix_ms,
         format=1,
     )
-    network = objects.Network(meta=meta, app=NO_APP, shared_name=asked.name, internal=asked.internal)
+    network = objects.Network(meta=meta, app=NO_APP, shared_name=request.name, internal=request.internal)
     lease, network.ordinal = LeasePool(draft.store).network_ordinal(network.meta.id)
     draft.create(lease)
     draft.create(network)
     return False
 
 
-def _create_volume(draft: Draft, tenant: str, asked: StandalonePart) -> None:
-    volume = new_volume(draft, tenant, asked.name)
-    volume.meta.labels.update(asked.labels)
-    if asked.HasField("storage"):
-        volume.storage.CopyFrom(with_explicit_file_system(asked.storage))
-    if asked.HasField("backup"):
-        check_schedule(draft, volume, asked.backup)
-        volume.backup.CopyFrom(asked.backup)
-    if asked.node:
-        bind(draft, volume, find_node(draft.store, asked.node))
-    if asked.HasField("storage"):
+def _create_volume(draft: Draft, tenant: str, request: StandalonePart) -> None:
+    volume = new_volume(draft, tenant, request.name)
+    volume.meta.labels.update(request.labels)
+    if request.HasField("storage"):
+        volume.storage.CopyFrom(with_explicit_file_system(request.storage))
+    if request.HasField("backup"):
+        check_schedule(draft, volume, request.backup)
+        volume.backup.CopyFrom(request.backup)
+    if request.node:
+        bind(draft, volume, find_node(draft.store, request.node))
+    if request.HasField("storage"):
         require_level(draft, volume.storage)
 
 
@@ -86,23 +91,23 @@ def new_volume(draft: Draft, tenant: str, name: str) -> objects.Volume:
     return draft.create(objects.Volume(meta=meta, app=NO_APP, shared_name=name))
 
 
-def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
+def plan_remove_part(draft: Draft, request: StandalonePart) -> None:
     """Removes a network, or a volume with its data. Raises Refused: NOT_FOUND, or NOT_POSSIBLE while it is in use."""
-    parts = _parts(caller_view(draft.store), asked)
-    part = next((part for part in parts if part.app == NO_APP and part.meta.name == asked.name), None)
+    parts = _parts(caller_view(draft.store), request)
+    part = next((part for part in parts if part.app == NO_APP and part.meta.name == request.name), None)
     if part is None:
         owner = next(
-            (part.app for part in parts if asked.name in (external_name(part), f"{part.app}/{part.meta.name}")), ""
+            (part.app for part in parts if request.name in (external_name(part), f"{part.app}/{part.meta.name}")), ""
         )
         hint = f"; it belongs to app {owner}, and goes with that: `fairway rm {owner} --volumes`" if owner else ""
-        raise Refused(f"there is no {_kind_name(asked)} {asked.name!r} of its own{hint}", Kind.NOT_FOUND)
+        raise Refused(f"there is no {_kind_name(request)} {request.name!r} of its own{hint}", Kind.NOT_FOUND)
     if user := external_ids(draft.store).get(part.meta.id):
         raise Refused(
-            f"{_kind_name(asked)} {asked.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE
+            f"{_kind_name(request)} {request.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE
         )
     if isinstance(part, objects.Volume):
         if in_trash(part):
-            raise Refused(f"volume {asked.name} was set aside by a failover, and needs --force", Kind.NOT_POSSIBLE)
+            raise Refused(f"volume {request.name} was set aside by a failover, and needs --force", Kind.NOT_POSSIBLE)
         mark_removed(draft, draft.edit(part))
         return
     for lease in leases_held_by(draft.store, part.meta.id):
@@ -110,9 +115,9 @@ def plan_remove_part(draft: Draft, asked: StandalonePart) -> None:
     draft.delete(part)
 
 
-def _parts(store: Store, asked: StandalonePart) -> list[Part]:
-    return [*store.table(objects.Network)] if asked.network else [*store.table(objects.Volume).where(is_named)]
+def _parts(store: Store, request: StandalonePart) -> list[Part]:
+    return [*store.table(objects.Network)] if request.network else [*store.table(objects.Volume).where(is_named)]
 
 
-def _kind_name(asked: StandalonePart) -> str:
-    return "network" if asked.network else "volume"
+def _kind_name(request: StandalonePart) -> str:
+    return "network" if request.network else "volume"

@@ -59,8 +59,8 @@ class ControlTaskAccess:
             )
         ended = deepcopy(with_spec(task))
         await call.audit(task)
-        ask = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
-        answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", ask)
+        host_request = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
+        answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", host_request)
         ended.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
         return control.StopTaskReply(task=ended, message=stop_message(ended, service, clock.unix_ms()))
@@ -83,8 +83,8 @@ class ControlTaskAccess:
         async def signal(task: objects.Task) -> None:
             name = f"{task.app}/{task.meta.name}"
             try:
-                ask = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
-                await call.forward_to(task.node_id, "SignalTask", ask)
+                host_request = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
+                await call.forward_to(task.node_id, "SignalTask", host_request)
                 reply.tasks.append(name)
             except Exception as error:
                 failures.append(f"{name}: {_message(error)}")
@@ -112,8 +112,10 @@ class ControlTaskAccess:
             node = store.get(objects.Node, node_id)
             name = node.meta.name if node is not None else node_id
             try:
-                ask = control.ReadUsageRequest(task_ids=list(tasks))
-                answer: control.ReadUsageReply = await call.forward_to(node_id, "ReadUsage", ask, timeout=USAGE_S_MAX)
+                host_request = control.ReadUsageRequest(task_ids=list(tasks))
+                answer: control.ReadUsageReply = await call.forward_to(
+                    node_id, "ReadUsage", host_request, timeout=USAGE_S_MAX
+                )
             except Exception as error:
                 reply.silent.append(f"{name}: {_message(error)}")
                 return
@@ -132,9 +134,9 @@ class ControlTaskAccess:
 
     async def list_processes(self, request: control.ListProcessesRequest, call: Call) -> control.ListProcessesReply:
         task = _running_task(call.store, request.target)
-        ask = control.ListProcessesRequest(task_id=task.meta.id)
+        host_request = control.ListProcessesRequest(task_id=task.meta.id)
         reply: control.ListProcessesReply = await call.forward_to(
-            task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX
+            task.node_id, "ListProcesses", host_request, timeout=USAGE_S_MAX
         )
         reply.name = f"{task.app}/{task.meta.name}"
         return reply
@@ -181,26 +183,26 @@ def _running_task(store: Store, target: str) -> objects.Task:
 def stop_message(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:
     """Returns a message that explains what the restart policy does about a task that has ended. Pure."""
     name = f"{task.app}/{task.meta.name}"
-    how = f"{name} has stopped (exit code {task.status.exit_code})"
+    summary = f"{name} has stopped (exit code {task.status.exit_code})"
     if service is None or service.removing:
-        return f"{how}; its service is being removed"
+        return f"{summary}; its service is being removed"
     if service.stopped:
-        return f"{how}; its service is stopped"
+        return f"{summary}; its service is stopped"
     if is_job(service.spec):
         restart = None if succeeded(task) else next_job_retry(task, now_unix_ms)
-        none = "its job has no further try for it"
+        no_restart = "its job has no further try for it"
     else:
         restart = next_restart(task, now_unix_ms)
-        none = f"its restart policy asks for no other; `fairway restart {name}` starts one"
+        no_restart = f"its restart policy asks for no other; `fairway restart {name}` starts one"
     if restart is None:
-        return f"{how}; {none}"
+        return f"{summary}; {no_restart}"
     wait_ms = max(restart.not_before_unix_ms - now_unix_ms, 0)
     soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
     if is_job(service.spec):
-        fewer = f"`fairway cancel {task.app}/{task.service}` ends the run"
+        stop_hint = f"`fairway cancel {task.app}/{task.service}` ends the run"
     else:
-        fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
-    return f"{how}; by its restart policy another one follows{soon} ({fewer})"
+        stop_hint = f"`fairway service stop {task.app}/{task.service}` stops the service"
+    return f"{summary}; by its restart policy another one follows{soon} ({stop_hint})"
 
 
 def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
