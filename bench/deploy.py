@@ -108,24 +108,26 @@ def _report(
 ) -> Report:
     report = Report("deploy", f"From `deploy` returning to N tasks running, one host, medians of {RUNS} runs")
     for count in COUNTS:
-        ours, swarm = since_return.get(("fairway", count), []), since_return.get(("swarm", count), [])
+        ours = since_return.get(("fairway", count), [])
+        swarm = since_return.get(("swarm", count), [])
         ratio = quotient(swarm, ours)
         bar = f"at least {SWARM_RATIOS_MIN[count]:g}" if ours and count in SWARM_RATIOS_MIN else ""
         met = ratio >= SWARM_RATIOS_MIN[count] if bar and ratio is not None else None
         what = f"{count} running, since the command returned"
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))
-        ours, swarm = since_start.get(("fairway", count), []), since_start.get(("swarm", count), [])
+        ours = since_start.get(("fairway", count), [])
+        swarm = since_start.get(("swarm", count), [])
         what = f"{count} running, since the command was started"
         report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", quotient(swarm, ours)))
     for count in COUNTS[1:]:
         limit = [count / seconds for seconds in since_return.get(("runc", count), []) if seconds]
-        for times, words in ((since_return, "since the command returned"), (since_start, "the command included")):
+        for times, label in ((since_return, "since the command returned"), (since_start, "the command included")):
             ours = [count / seconds for seconds in times.get(("fairway", count), []) if seconds]
             ratio = quotient(ours, limit)
             bar = f"at least {LIMIT_SHARE_MIN:g}" if count == BAR_AT and times is since_return else ""
             met = ratio >= LIMIT_SHARE_MIN if bar and ratio is not None else None
             name = "fairway / runc"
-            report.rows.append(Row(f"{count} tasks, {words}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
+            report.rows.append(Row(f"{count} tasks, {label}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
     if ours := since_return.get((CRUN, BAR_AT), []):
         for peer, ratio_min in (("swarm", SWARM_RATIOS_MIN[BAR_AT]), ("runc", LIMIT_SHARE_MIN)):
             ratio = quotient(theirs := since_return.get((peer, BAR_AT), []), ours)

@@ -66,8 +66,9 @@ class Server:
     def lateness_ms(self) -> list[float]:
         """Returns the wake-up delays that Fairway's server has logged for another thread since the last call."""
         lines = [line.split() for line in self._log.read_text().splitlines() if line.startswith("late ")]
-        fresh, self._said = lines[self._said :], len(lines)
-        return [float(words[1]) for words in fresh]
+        fresh = lines[self._said :]
+        self._said = len(lines)
+        return [float(fields[1]) for fields in fresh]
 
 
 @contextlib.contextmanager
@@ -101,7 +102,7 @@ def _fairway(folder: Path) -> tuple[list[str], str]:
 
 
 def _dnsmasq(folder: Path) -> tuple[list[str], str]:
-    tree = debian_packages.unpacked("dnsmasq", ["dnsmasq-base"])
+    tree = debian_packages.unpack_packages("dnsmasq", ["dnsmasq-base"])
     hosts = "".join(f"{address} {name}\n" for name, address in names.records())
     (folder / "hosts").write_text(hosts)
     settings = [
@@ -123,7 +124,7 @@ def _dnsmasq(folder: Path) -> tuple[list[str], str]:
 
 
 def _unbound(folder: Path) -> tuple[list[str], str]:
-    tree = debian_packages.unpacked("unbound", ["unbound"])
+    tree = debian_packages.unpack_packages("unbound", ["unbound"])
     lines = [
         "server:",
         f"interface: {GATEWAY_ADDRESS}",
@@ -165,7 +166,7 @@ def _answers(wire: Wire) -> bool:
 
 
 def _run(namespace: Path, command: str) -> None:
-    words: Sequence[str] = ["nsenter", f"--net={namespace}", "sh", "-ec", command]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=READY_SECONDS_MAX, check=False)
+    arguments: Sequence[str] = ["nsenter", f"--net={namespace}", "sh", "-ec", command]
+    done = subprocess.run(arguments, capture_output=True, text=True, timeout=READY_SECONDS_MAX, check=False)
     if done.returncode != 0:
         raise LabError(f"`{command}` failed: {done.stderr.strip()}")

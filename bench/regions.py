@@ -80,9 +80,9 @@ class _Regions:
         stack.enter_context(_serving(self.namespace("us"), TCP_PORT, "us"))
         self.caller = self.namespace("eu", "web")
 
-    def fairway(self, region: str, *words: str) -> str:
+    def fairway(self, region: str, *arguments: str) -> str:
         environment = {**os.environ, "FAIRWAY_SOCKET": str(self.lab.socket(HOSTS[region]))}
-        return output_of([str(program_folder() / "fairway"), *words], f"`fairway {words[0]}`", environment)
+        return output_of([str(program_folder() / "fairway"), *arguments], f"`fairway {arguments[0]}`", environment)
 
     def namespace(self, region: str, service: str = "") -> Path:
         """Returns the network namespace of the service's task or, without a service, of the host."""
@@ -99,8 +99,8 @@ class _Regions:
 
     def address(self, name: str) -> str:
         look = f"until nslookup -type=a {name}.fairway.internal; do sleep 1; done"
-        said = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", look)
-        return said.rpartition("Address:")[2].strip()
+        output = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", look)
+        return output.rpartition("Address:")[2].strip()
 
 
 def _connect(namespace: Path, address: str, port: int) -> http.client.HTTPConnection:

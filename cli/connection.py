@@ -387,7 +387,7 @@ class Cluster:
                 reply = _get_context(target, place, channel)
                 if reply.new_ca_due and renews and target.folder is not None:
                     with contextlib.closing(channel):
-                        pem = ca_rotation.renewed(target.folder, target.context, target.pem, channel)
+                        pem = ca_rotation.renew_certificate(target.folder, target.context, target.pem, channel)
                     self.target = replace(target, pem=pem)
                     return self._open_best(operation, places, False)
                 if reply.has_leader:
@@ -414,7 +414,9 @@ class Cluster:
         self._has_alternatives = False
         for place, address in without_leader + failing:
             return place, _open(target, address)
-        message = "; ".join(reasons[each] for each in places if each in reasons) or "the context has no address"
+        message = (
+            "; ".join(reasons[address] for address in places if address in reasons) or "the context has no address"
+        )
         if refused_by_tls:
             message = _blame_context(target, message)
         elif target.folder is not None:

@@ -16,7 +16,7 @@ from proto.releases_pb2 import Loss
 from spec.commits import commit_loss
 from spec.formatting import names_text
 
-_WORDS = {
+_KIND_NAMES = {
     Loss.KIND_DATA: "data",
     Loss.KIND_DOMAIN: "a domain",
     Loss.KIND_VARIABLE: "a variable's value",
@@ -40,7 +40,8 @@ class Warnings:
 
 def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
     """Corrects the plan's warning about an older commit using Git ancestry, since dates may be equal or wrong."""
-    before, after = plan.commit_before, plan.commit_after
+    before = plan.commit_before
+    after = plan.commit_after
     if (older := common_ancestor(folder, before.id, after.id)) not in (before.id, after.id):
         return
     for loss in [loss for loss in plan.losses if loss.kind == Loss.KIND_COMMIT]:
@@ -71,5 +72,5 @@ def confirm_losses(
 
 
 def _kinds_text(losses: Sequence[Loss]) -> str:
-    kinds = list(dict.fromkeys(_WORDS.get(loss.kind, "something") for loss in losses))
+    kinds = list(dict.fromkeys(_KIND_NAMES.get(loss.kind, "something") for loss in losses))
     return names_text(kinds, "things", len(kinds))

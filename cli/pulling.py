@@ -7,7 +7,7 @@ from typing import TextIO
 
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.stages import Line, Progress
 from cli.transport.call_errors import is_unimplemented
@@ -27,7 +27,7 @@ def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO, app: str =
     for reply in cluster.stream(operation, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
         last = reply
         if reply.layers and not reply.present:
-            live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _whole(image, reply)))
+            live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _progress_line(image, reply)))
     if not last.image_id:
         raise CommandFailed(operation, "the pull ended without an answer; see `fairway image ls`")
     return last
@@ -72,25 +72,25 @@ def pull_for(
                 output.warn(str(failure))
         else:
             if not reply.present:
-                print(pulled_words(reply), file=stream)
+                print(describe_pull(reply), file=stream)
 
 
-def pulled_words(reply: control_pb2.PullImageReply) -> str:
+def describe_pull(reply: control_pb2.PullImageReply) -> str:
     if reply.present:
         return f"{reply.name} is up to date ({reply.manifest_digest})"
     size_bytes = sum(layer.size_bytes for layer in reply.layers)
-    return f"Pulled {reply.name} ({words.size(size_bytes)}, {reply.manifest_digest})"
+    return f"Pulled {reply.name} ({humanize.size(size_bytes)}, {reply.manifest_digest})"
 
 
-def _whole(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]:
+def _progress_line(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]:
     done_bytes = sum(layer.size_bytes if layer.here else layer.done_bytes for layer in reply.layers)
     size_bytes = sum(layer.size_bytes for layer in reply.layers)
-    return (Line(image, "going", f"pulled {words.size(done_bytes)} of {words.size(size_bytes)}"),)
+    return (Line(image, "going", f"pulled {humanize.size(done_bytes)} of {humanize.size(size_bytes)}"),)
 
 
 def _line(layer: control_pb2.LayerProgress) -> Line:
     name = layer.digest.removeprefix("sha256:")[:DIGEST_LENGTH]
-    size = words.size(layer.size_bytes)
+    size = humanize.size(layer.size_bytes)
     if layer.here:
         return Line(name, "done", size)
-    return Line(name, "going", f"{words.size(layer.done_bytes)} of {size}")
+    return Line(name, "going", f"{humanize.size(layer.done_bytes)} of {size}")

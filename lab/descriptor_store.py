@@ -31,7 +31,7 @@ class DescriptorStore:
         self._socket.setblocking(False)
         self._ended, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
-        signal.signal(signal.SIGCHLD, _nothing)
+        signal.signal(signal.SIGCHLD, _ignore_signal)
 
     def wait(self, seconds: float) -> None:
         """Waits up to `seconds` for a message or a child's exit."""
@@ -63,17 +63,17 @@ class DescriptorStore:
         files = list(self._files.values())
         return [sys.executable, "-SE", __file__, ",".join(map(str, files)), *command], files, environment
 
-    def _take(self, said: dict[str, str], files: list[int]) -> None:
-        name = said.get("FDNAME", "")
-        if "FDSTOREREMOVE" in said and name in self._files:
+    def _take(self, fields: dict[str, str], files: list[int]) -> None:
+        name = fields.get("FDNAME", "")
+        if "FDSTOREREMOVE" in fields and name in self._files:
             os.close(self._files.pop(name))
-        if "FDSTORE" in said and files and name not in self._files:
+        if "FDSTORE" in fields and files and name not in self._files:
             self._files[name] = files.pop()
         for file in files:
             os.close(file)
 
 
-def _nothing(_number: int, _frame: FrameType | None) -> None:
+def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
     """Does nothing. A signal reaches the wakeup descriptor only if it has a handler."""
 
 

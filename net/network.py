@@ -20,7 +20,7 @@ from net.conntrack.challenges import Challenges
 from net.conntrack.lingering import Lingering
 from net.conntrack.unanswered import UnansweredConnections
 from net.desired_changes import Change, DesiredIndex
-from net.differences import counted
+from net.differences import add_counts
 from net.dns.answers import Answers
 from net.dns.forwarder import Upstream
 from net.dns.resolv_conf import read_resolv_conf, search_domains, write_resolv_conf
@@ -42,7 +42,7 @@ from net.probes.silent_hosts import SilentHosts
 from net.probes.socket import OnNote, ProbeSocket
 from net.slow_checks import SlowChecks
 from net.tasks.inside import InsideTasks
-from net.tasks.interfaces import Surroundings, TaskInterfaces
+from net.tasks.interfaces import SharedSettings, TaskInterfaces
 from net.tasks.listeners import Listener, socket_counts
 from net.tasks.networks import TaskNetworks
 from proto.doctor_pb2 import ObservePathRequest, PathObservation
@@ -250,7 +250,7 @@ class Network:
         if found:
             self.counters.drift_count += len(found)
             self.counters.last_drift = tuple(found[:DRIFT_MESSAGES_MAX])
-            self.counters.drift_by_kind = counted(found, self.counters.drift_by_kind)
+            self.counters.drift_by_kind = add_counts(found, self.counters.drift_by_kind)
             self.counters.recent_drift.extend((time.time(), message) for message in found[:DRIFT_MESSAGES_MAX])
             more = len(found) - DRIFT_MESSAGES_MAX
             summary = "; ".join(found[:DRIFT_MESSAGES_MAX]) + (f"; and {more} more" if more > 0 else "")
@@ -557,11 +557,11 @@ class Network:
         return list(filter(None, [self._without_ipv6 or of_overlay]))
 
     def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
-        return ipv6_support.lacking(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
+        return ipv6_support.unsupported_reason(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
 
-    def _surroundings(self) -> Surroundings:
+    def _surroundings(self) -> SharedSettings:
         overlay = self._open_kernel().overlay
-        return Surroundings(overlay.mtu_bytes, self._tunnel_address, overlay.ipv6_prefix)
+        return SharedSettings(overlay.mtu_bytes, self._tunnel_address, overlay.ipv6_prefix)
 
     def _open_kernel(self) -> Kernel:
         if self._kernel is None:

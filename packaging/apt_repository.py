@@ -1,4 +1,4 @@
-"""A signed apt repository as a folder of static files."""
+"""Builds a signed apt repository as a folder of static files."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE
 
 @dataclass(frozen=True)
 class Signer:
-    """GnuPG with a keyring of its own."""
+    """Runs GnuPG with a private keyring."""
 
     home: Path
 
@@ -35,29 +35,30 @@ class Signer:
 
 @contextlib.contextmanager
 def signer(key: Path, *, create: bool) -> Iterator[Signer]:
-    """`key` holds an OpenPGP secret key. Raises ValueError at once if it cannot sign."""
+    """Yields a signer for the OpenPGP secret key in `key`. Raises ValueError at once if it cannot sign."""
     with tempfile.TemporaryDirectory(prefix="gpg-") as home:
-        made = Signer(Path(home))
+        new_signer = Signer(Path(home))
         try:
             if create:
-                made.gpg("--quick-generate-key", "Fairway releases", "ed25519", "sign", "never")
-                secret = made.gpg("--export-secret-keys")
+                new_signer.gpg("--quick-generate-key", "Fairway releases", "ed25519", "sign", "never")
+                secret = new_signer.gpg("--export-secret-keys")
                 key.parent.mkdir(parents=True, exist_ok=True)
                 with os.fdopen(os.open(key, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                     file.write(secret)
             try:
-                made.gpg("--import", key)
-                made.sign(Path(os.devnull), made.home / "trial")
+                new_signer.gpg("--import", key)
+                new_signer.sign(Path(os.devnull), new_signer.home / "trial")
             except subprocess.CalledProcessError:
                 raise ValueError(f"{key} is not an OpenPGP secret key that signs without a passphrase") from None
-            yield made
+            yield new_signer
         finally:
             run("gpgconf", "--homedir", home, "--kill", "all")
 
 
 def publish(folder: Path, package: Path, signing: Signer) -> None:
     """Adds the package to those in the folder, which may be of other versions and architectures."""
-    pool, suite = folder / "pool", folder / "dists" / SUITE
+    pool = folder / "pool"
+    suite = folder / "dists" / SUITE
     pool.mkdir(parents=True, exist_ok=True)
     shutil.copy(package, pool)
     entries: dict[str, list[str]] = {}
@@ -67,7 +68,8 @@ def publish(folder: Path, package: Path, signing: Signer) -> None:
         entries.setdefault(email.message_from_string(control)["Architecture"], []).append(entry)
     shutil.rmtree(suite, ignore_errors=True)
     for architecture, listed in entries.items():
-        index, text = suite / COMPONENT / f"binary-{architecture}", "\n".join(listed).encode()
+        index = suite / COMPONENT / f"binary-{architecture}"
+        text = "\n".join(listed).encode()
         index.mkdir(parents=True)
         (index / "Packages").write_bytes(text)
         (index / "Packages.gz").write_bytes(gzip.compress(text, mtime=0))

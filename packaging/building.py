@@ -1,4 +1,4 @@
-"""What the builds of the packages share: the source tree, wheels, programs and progress."""
+"""Provides what all package builds share: the source tree, wheels, programs and progress output."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PIP = (sys.executable, "-m", "pip", "--quiet", "--quiet")
 _BEGAN_S = time.monotonic()
 
 
-def say(step: str) -> None:
+def report_step(step: str) -> None:
     sys.stderr.write(f"{time.monotonic() - _BEGAN_S:4.0f} s  {step}\n")
 
 
@@ -33,9 +33,9 @@ def wheel_of(project: Path, folder: Path) -> Path:
     return next(folder.glob("*.whl"))
 
 
-def whole_wheel(work: Path) -> Path:
-    """From a copy, because setuptools writes beside what it builds."""
-    say("building the wheel of Fairway")
+def build_full_wheel(work: Path) -> Path:
+    """Builds the full wheel from a copy of the source, because setuptools writes into the tree that it builds."""
+    report_step("building the wheel of Fairway")
     hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml
     left_out = shutil.ignore_patterns(*hidden, "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
     shutil.copytree(SOURCE, work / "source", ignore=left_out)

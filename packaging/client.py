@@ -1,4 +1,4 @@
-"""`./run package --client`: builds the wheel `fairway_client`, the command line without the daemon."""
+"""Builds the wheel `fairway_client`, the command line without the daemon (`./run package --client`)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, say, settings, wheel_of, whole_wheel
+from building import SOURCE, build_full_wheel, report_step, settings, wheel_of
 
 PACKAGE = "fairway_client"
 FOLDERS = ("cli", "spec", "proto", "web", "docs")
@@ -27,7 +27,7 @@ def main() -> None:
     output = parser.parse_args().output
     try:
         with tempfile.TemporaryDirectory(prefix="fairway-client-") as work:
-            wheel = build_wheel(Path(work, "client"), whole_wheel(Path(work)))
+            wheel = build_wheel(Path(work, "client"), build_full_wheel(Path(work)))
             output.mkdir(parents=True, exist_ok=True)
             sys.stdout.write(f"{shutil.copy(wheel, output)}\n")
     except (OSError, subprocess.SubprocessError) as error:
@@ -35,8 +35,12 @@ def main() -> None:
 
 
 def build_wheel(work: Path, whole: Path) -> Path:
-    """The launcher holds the other folders, as in the whole package, and the whole wheel for `init` and `upgrade`."""
-    say("building the wheel of the client")
+    """Builds the client's wheel.
+
+    The launcher's package holds the other folders, as in the full wheel, and the full wheel itself for `init` and
+    `upgrade`.
+    """
+    report_step("building the wheel of the client")
     left_out = shutil.ignore_patterns(*LEFT_OUT)
     shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)
     for folder in FOLDERS:
@@ -50,7 +54,8 @@ def build_wheel(work: Path, whole: Path) -> Path:
 
 
 def _settings() -> configparser.ConfigParser:
-    whole, own = settings(), configparser.ConfigParser()
+    whole = settings()
+    own = configparser.ConfigParser()
     required = whole["options"]["install_requires"].splitlines()
     re2 = next(line for line in required if _name(line) == RE2)
     own["metadata"] = {

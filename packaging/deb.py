@@ -1,4 +1,4 @@
-"""`./run package`: builds the Debian package of this source tree, for this machine's architecture."""
+"""Builds the Debian package of this source tree for this machine's architecture (`./run package`)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from building import SOURCE, digest, say, whole_wheel
+from building import SOURCE, build_full_wheel, digest, report_step
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -29,7 +29,7 @@ def main() -> None:
     try:
         arguments.output.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="fairway-package-") as work:
-            package = build(Path(work), whole_wheel(Path(work)), arguments.output)
+            package = build(Path(work), build_full_wheel(Path(work)), arguments.output)
         sign(package, arguments.sign)
     except (OSError, ValueError, subprocess.SubprocessError) as error:
         sys.exit(f"./run package: {error}")
@@ -39,7 +39,7 @@ def main() -> None:
 def build(work: Path, wheel: Path, output: Path) -> Path:
     """Builds the package into `output`. Raises ValueError, and writes nothing there, if hosts would refuse it."""
     plain = build_package(work, wheel, Wheels())
-    say(f"compressing {plain.name}")
+    report_step(f"compressing {plain.name}")
     package = work / "compressed.deb"
     compress(plain, package)
     size_bytes = package.stat().st_size

@@ -13,7 +13,7 @@ import zipfile
 from pathlib import Path
 
 import libraries
-from building import PACKAGING, SOURCE, digest, run, say
+from building import PACKAGING, SOURCE, digest, report_step, run
 from libraries import Wheels
 
 from daemon.operations.upgrade.versions import FOLDER
@@ -40,8 +40,10 @@ COMPLETIONS = {
 
 def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = False) -> Path:
     """Builds an uncompressed package in `work`. With `on_host` it is for this machine alone, and lightly compressed."""
-    architecture, root = run("dpkg", "--print-architecture").strip(), work / "root"
-    build, docs = root / BUILD_IN_PACKAGE, root / "usr/share/doc/fairway"
+    architecture = run("dpkg", "--print-architecture").strip()
+    root = work / "root"
+    build = root / BUILD_IN_PACKAGE
+    docs = root / "usr/share/doc/fairway"
     _add_libraries(build, wheel, wheels)
     info = next(build.glob("lib/shared/fairway-*.dist-info"))
     version = info.stem.partition("-")[2]
@@ -60,7 +62,7 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
     _add_control(root, version, identify(wheel).digest, architecture, wheels.minors)
     run("chmod", "-R", "u=rwX,go=rX,a-s", root)
     package = work / f"fairway_{version}_{architecture}.deb"
-    say(f"packing {package.name}")
+    report_step(f"packing {package.name}")
     compression = ("-Zzstd", "-z1") if on_host else ("-Znone",)
     run("dpkg-deb", "--root-owner-group", *compression, "--build", root, package)
     return package
@@ -68,7 +70,7 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
 
 def _add_libraries(build: Path, own: Path, locked: Wheels) -> None:
     wheels = {minor: locked.of(minor) | {own.name: own} for minor in locked.minors}
-    say("unpacking the libraries")
+    report_step("unpacking the libraries")
     shared = set.intersection(*(set(names) for names in wheels.values()))
     for name in sorted(shared):
         _unzip(wheels[locked.minors[0]][name], build / "lib/shared")
@@ -94,7 +96,7 @@ def _unzip(wheel: Path, folder: Path) -> None:
 
 
 def _add_programs(root: Path, build: Path, version: str) -> None:
-    """They name the folder that a host copies the build to, which is called after all that is in it."""
+    """Adds the programs. They name the folder that a host copies the build to, which is named by its content."""
     name = f"{version}-{hashlib.sha256(_listing(build, 'sha256').encode()).hexdigest()[:12]}"
     _write(build / "pyvenv.cfg", "home = /usr/bin\ninclude-system-site-packages = false\n")
     for program, place in PROGRAMS.items():
@@ -118,7 +120,7 @@ def _add_control(root: Path, version: str, build: str, architecture: str, minors
         "minor_beyond": minors[-1] + 1,
     }
     _write(root / "DEBIAN/md5sums", _listing(root, "md5"))
-    _write(root / "DEBIAN/conffiles", "".join(f"/{each}\n" for each in COPIED.values() if each.startswith("etc/")))
+    _write(root / "DEBIAN/conffiles", "".join(f"/{place}\n" for place in COPIED.values() if place.startswith("etc/")))
     _write(root / "DEBIAN/control", (PACKAGING / "debian/control").read_text().format_map(facts))
     for script in ("preinst", "postinst", "prerm", "postrm"):
         _write(root / "DEBIAN" / script, (PACKAGING / "debian" / script).read_text())

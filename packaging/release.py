@@ -1,4 +1,4 @@
-"""`./run release`: builds all files of a release."""
+"""Builds all files of a release (`./run release`)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import apt_repository
 import client
 import deb
 import libraries
-from building import digest, say, settings, whole_wheel
+from building import build_full_wheel, digest, report_step, settings
 
 KEY_DEFAULT = "~/.config/fairway-release/key.asc"
 
@@ -29,34 +29,38 @@ def main() -> None:
     arguments = parser.parse_args()
     key = arguments.key or Path(KEY_DEFAULT).expanduser()
     create = arguments.key is None and not key.exists()
-    say(f"making the signing key {key}; keep it, since hosts will trust only this key" if create else f"key: {key}")
+    report_step(
+        f"making the signing key {key}; keep it, since hosts will trust only this key" if create else f"key: {key}"
+    )
     os.umask(0o022)
     try:
         with (
             apt_repository.signer(key, create=create) as signer,
             tempfile.TemporaryDirectory(prefix="fairway-release-") as work,
         ):
-            made = _build(Path(work), arguments, signer)
+            artifacts = _build(Path(work), arguments, signer)
     except (OSError, ValueError, subprocess.SubprocessError) as error:
         sys.exit(f"./run release: {error}")
-    sys.stdout.writelines(f"{path}\n" for path in made)
+    sys.stdout.writelines(f"{path}\n" for path in artifacts)
 
 
 def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Signer) -> list[Path]:
     output: Path = arguments.output
     output.mkdir(parents=True, exist_ok=True)
-    version, whole = settings()["metadata"]["version"], whole_wheel(work)
+    version = settings()["metadata"]["version"]
+    whole = build_full_wheel(work)
     package = deb.build(work, whole, output)
     wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
-    for each in (package, wheels[0]):
-        deb.sign(each, arguments.sign)
-    say("writing the SBOM and the checksums")
-    sbom, sums = package.with_suffix(".cdx.json"), output / "SHA256SUMS"
+    for artifact in (package, wheels[0]):
+        deb.sign(artifact, arguments.sign)
+    report_step("writing the SBOM and the checksums")
+    sbom = package.with_suffix(".cdx.json")
+    sums = output / "SHA256SUMS"
     sbom.write_text(json.dumps(libraries.sbom(libraries.Wheels().libraries(), version, package), indent=2) + "\n")
     files = [package, *wheels, sbom]
     sums.write_text("".join(f"{digest(path)}  {path.name}\n" for path in files))
     signer.sign(sums, sums.with_suffix(".asc"))
-    say("writing the apt repository")
+    report_step("writing the apt repository")
     apt_repository.publish(output / "apt", package, signer)
     return [*files, sums, sums.with_suffix(".asc"), output / "apt"]
 

@@ -45,7 +45,7 @@ class TlsSource(Protocol):
         ...
 
 
-class Line:
+class TlsConnection:
     """Wraps an established TLS connection in one trio loop. Methods raise OSError if it breaks."""
 
     def __init__(self, connection: ssl.SSLSocket) -> None:
@@ -124,12 +124,14 @@ class Line:
         return b"".join(taken) if len(taken) > 1 else taken[0]
 
 
-async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool) -> Line:
+async def tls_handshake(
+    plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool
+) -> TlsConnection:
     """Takes over a TCP connection and performs the TLS handshake. The caller sets the timeout.
 
     On failure, closes the connection and raises OSError, which includes ssl.SSLError.
     """
-    _quick(plain, settings)
+    _tune_socket(plain, settings)
     raw = socket.socket(fileno=plain.socket.detach())
     try:
         raw.setblocking(False)
@@ -138,7 +140,7 @@ async def secured(plain: trio.SocketStream, context: ssl.SSLContext, settings: R
         raw.close()
         _close_unfinished(error)
         raise
-    line = Line(connection)
+    line = TlsConnection(connection)
     try:
         while True:
             try:
@@ -164,7 +166,7 @@ def _close_unfinished(error: BaseException) -> None:
             unfinished.close()
 
 
-def _quick(stream: trio.SocketStream, settings: RaftSettings) -> None:
+def _tune_socket(stream: trio.SocketStream, settings: RaftSettings) -> None:
     """Configures the socket to send small frames at once, and to detect a dead peer within seconds."""
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -214,7 +216,7 @@ class Frames:
 
 
 @contextlib.contextmanager
-def closing(line: Line) -> Iterator[Line]:
+def closing(line: TlsConnection) -> Iterator[TlsConnection]:
     """Closes the socket on exit, without a TLS shutdown."""
     try:
         yield line

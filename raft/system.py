@@ -9,8 +9,8 @@ from pathlib import Path
 import trio
 
 from raft.database import open_database
-from raft.link import Line, TlsSource, secured
-from raft.readiness import Bell, Readiness
+from raft.link import TlsConnection, TlsSource, tls_handshake
+from raft.readiness import Readiness, Waker
 from raft.reserve import Reserve
 from raft.settings import RaftSettings
 
@@ -29,8 +29,8 @@ class System:
         """Returns a function that reserves space for a full disk. Call it with the time, between turns."""
         return Reserve(database, path).maintain
 
-    def bell(self) -> Bell:
-        return Bell()
+    def bell(self) -> Waker:
+        return Waker()
 
     def readiness(self) -> Readiness:
         return Readiness()
@@ -43,7 +43,9 @@ class System:
     async def connect(self, address: str, port: int) -> trio.SocketStream:
         return await trio.open_tcp_stream(address, port)
 
-    async def secure(self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool) -> Line:
+    async def secure(
+        self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool
+    ) -> TlsConnection:
         """Performs the TLS handshake; see `link.secured`."""
         context = tls.server_context() if server_side else tls.client_context()
-        return await secured(plain, context, settings, server_side)
+        return await tls_handshake(plain, context, settings, server_side)

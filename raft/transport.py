@@ -20,7 +20,7 @@ import trio
 from proto.process import clock
 from proto.process.backoff import Backoff
 from raft.codec import decode, decode_hello, encode, encode_hello, framed
-from raft.link import Frames, Line, TlsSource, closing
+from raft.link import Frames, TlsConnection, TlsSource, closing
 from raft.messages import Message
 from raft.readiness import Readiness
 from raft.refusals import Newcomers, Refusals
@@ -32,11 +32,11 @@ log = logging.getLogger(__name__)
 NOT_REACHED = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ValueError)
 
 
-class _Way:
+class _OutgoingConnection:
     """Tracks the outgoing connection to one member. `line` is set while it is up."""
 
     def __init__(self) -> None:
-        self.line: Line | None = None
+        self.line: TlsConnection | None = None
         self.stuck = trio.Event()  # the kernel's buffer is full, so a task must send the rest
         self.used_at = clock.monotonic_s()
         self.scope = trio.CancelScope()
@@ -69,7 +69,7 @@ class Transport:
         self._told = {peer.node_id: peer for peer in peers}  # addresses from the daemon
         self._greeted: dict[str, Peer] = {}  # addresses from hello frames
         self._voting: dict[str, Peer] = {}  # addresses from the log
-        self._ways: dict[str, _Way] = {}
+        self._ways: dict[str, _OutgoingConnection] = {}
         self._inbound: dict[str, trio.CancelScope] = {}
         self._inbound_count = 0
         self._inbox_bytes = 0
@@ -120,7 +120,7 @@ class Transport:
             self._last = (message, framed(encode(message)))
         return self._last[1]
 
-    def _hang_up(self, member: str, way: _Way) -> None:
+    def _hang_up(self, member: str, way: _OutgoingConnection) -> None:
         way.scope.cancel()
         self._set_line(member, way, None)
 
@@ -190,19 +190,19 @@ class Transport:
     def _address(self, member: str) -> Peer | None:
         return self._told.get(member) or self._greeted.get(member) or self._voting.get(member)
 
-    def _open_way(self, member: str) -> _Way | None:
+    def _open_way(self, member: str) -> _OutgoingConnection | None:
         if self._nursery is None or member == self._settings.node_id or self._address(member) is None:
             return None
-        way = self._ways[member] = _Way()
+        way = self._ways[member] = _OutgoingConnection()
         self._nursery.start_soon(self._keep_way, member, way)
         return way
 
-    async def _keep_way(self, member: str, way: _Way) -> None:
+    async def _keep_way(self, member: str, way: _OutgoingConnection) -> None:
         """Keeps reconnecting, with bounded backoff, as long as the connection is needed."""
         backoff = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max)
         reached = True
         try:
-            while self._wanted(member, way):
+            while self._is_wanted(member, way):
                 peer = self._address(member)
                 if peer is None:
                     return  # it was removed
@@ -230,7 +230,7 @@ class Transport:
             if self._ways.get(member) is way:
                 del self._ways[member]
 
-    async def _dial(self, peer: Peer) -> Line:
+    async def _dial(self, peer: Peer) -> TlsConnection:
         """Connects to a peer. Raises one of NOT_REACHED, such as ValueError if another member answers there."""
         with trio.fail_after(self._settings.connect_ms_max / 1000):
             plain = await self._system.connect(self._settings.address_of(peer.node_id, peer.address), peer.port)
@@ -244,11 +244,11 @@ class Transport:
             raise
         return line
 
-    def _wanted(self, member: str, way: _Way) -> bool:
+    def _is_wanted(self, member: str, way: _OutgoingConnection) -> bool:
         idle = clock.monotonic_s() - way.used_at
         return member in self._voting or idle < self._settings.dial_idle_ms_max / 1000
 
-    async def _use_way(self, member: str, way: _Way, line: Line) -> None:
+    async def _use_way(self, member: str, way: _OutgoingConnection, line: TlsConnection) -> None:
         hello = encode_hello(self._settings.port, self._settings.advertise_address)
         line.queue(framed(hello))
         await self._drain(line)
@@ -259,26 +259,26 @@ class Transport:
                 await self._send_rests(member, way, line)
             nursery.cancel_scope.cancel()
 
-    async def _send_rests(self, member: str, way: _Way, line: Line) -> None:
+    async def _send_rests(self, member: str, way: _OutgoingConnection, line: TlsConnection) -> None:
         """Sends what the kernel did not take at once, until the connection breaks or nobody wants it any more."""
-        while self._wanted(member, way):
+        while self._is_wanted(member, way):
             way.stuck = trio.Event()
             await self._drain(line)
             idle_max = math.inf if member in self._voting else self._settings.dial_idle_ms_max / 1000
             with trio.move_on_after(idle_max):
                 await way.stuck.wait()
 
-    async def _drain(self, line: Line) -> None:
+    async def _drain(self, line: TlsConnection) -> None:
         # Giving up in the middle of a frame is fatal for the connection, so this ends it.
         with trio.fail_after(self._settings.connection_silence_ms_max / 1000):
             await line.drain()
 
-    async def _until_closed(self, line: Line, scope: trio.CancelScope) -> None:
+    async def _until_closed(self, line: TlsConnection, scope: trio.CancelScope) -> None:
         with contextlib.suppress(*NOT_REACHED):
             await line.receive()
         scope.cancel()
 
-    def _set_line(self, member: str, way: _Way, line: Line | None) -> None:
+    def _set_line(self, member: str, way: _OutgoingConnection, line: TlsConnection | None) -> None:
         """Sets the connection. Every new one is reported, because the previous one lost its messages in flight."""
         was_up = way.up
         way.up = line is not None
@@ -295,17 +295,17 @@ class Transport:
         except OSError:
             address = ""
         if self._inbound_count >= self._settings.connections_max or not self._newcomers.enter(address):
-            self._refused(address, "too many connections")
+            self._note_refusal(address, "too many connections")
             await trio.aclose_forcefully(plain)
             return
         self._inbound_count += 1
         try:
-            line = await self._welcomed(plain, address)
+            line = await self._accept_handshake(plain, address)
             if line is not None:
                 with closing(line):
                     await self._inbound_connection(line, address)
         except ValueError as error:
-            self._refused(address, str(error))
+            self._note_refusal(address, str(error))
         except NOT_REACHED as error:
             log.debug("a connection ended: %s", error)
         except Exception:
@@ -313,26 +313,28 @@ class Transport:
         finally:
             self._inbound_count -= 1
 
-    async def _welcomed(self, plain: trio.SocketStream, address: str) -> Line | None:
+    async def _accept_handshake(self, plain: trio.SocketStream, address: str) -> TlsConnection | None:
         """Performs the server's handshake. Returns None if it fails."""
         try:
             with trio.fail_after(self._settings.connect_ms_max / 1000):
                 return await self._system.secure(plain, self._tls, self._settings, server_side=True)
         except trio.TooSlowError:
-            self._refused(address, f"no TLS handshake within {self._settings.connect_ms_max} ms")
+            self._note_refusal(address, f"no TLS handshake within {self._settings.connect_ms_max} ms")
         except ssl.SSLError as error:
-            self._refused(address, f"no certificate of this cluster, or no TLS at all ({error.reason or 'cut off'})")
+            self._note_refusal(
+                address, f"no certificate of this cluster, or no TLS at all ({error.reason or 'cut off'})"
+            )
         finally:
             self._newcomers.leave(address)
         return None
 
-    def _refused(self, who: str, why: str) -> None:
+    def _note_refusal(self, who: str, why: str) -> None:
         self._refusals.note(who, why, clock.monotonic_s())
 
-    async def _inbound_connection(self, line: Line, address: str) -> None:
+    async def _inbound_connection(self, line: TlsConnection, address: str) -> None:
         member = self._tls.peer_node_id(line.certificate_der())
         if not self._is_known(member):
-            self._refused(f"{member} at {address}", "it has no part in this cluster's consensus, or was removed")
+            self._note_refusal(f"{member} at {address}", "it has no part in this cluster's consensus, or was removed")
             return
         with trio.CancelScope() as scope:
             older = self._inbound.get(member)
@@ -342,7 +344,7 @@ class Transport:
             try:
                 await self._read(member, line, scope)
             except ValueError as error:
-                self._refused(f"{member} at {address}", str(error))
+                self._note_refusal(f"{member} at {address}", str(error))
             finally:
                 if self._inbound.get(member) is scope:
                     del self._inbound[member]
@@ -352,7 +354,7 @@ class Transport:
         known = self._told.keys() | self._voting.keys()
         return member != self._settings.node_id and (not known or member in known)
 
-    async def _read(self, member: str, line: Line, scope: trio.CancelScope) -> None:
+    async def _read(self, member: str, line: TlsConnection, scope: trio.CancelScope) -> None:
         greeted = ended = False
         frames = Frames(self._settings.frame_bytes_max)
 
@@ -361,13 +363,14 @@ class Transport:
             # Cancelled: a newer connection took its place, and nothing older may follow its messages.
             arrived = b"" if scope.cancel_called else line.read()
             ended = arrived == b""
-            for content in frames.add(arrived) if arrived else ():
-                if greeted:
-                    self.inbox.append((member, decode(content)))
-                    self._inbox_bytes += len(content)
-                else:
-                    self._take_hello(member, content, line)
-                    greeted = True
+            if arrived:
+                for content in frames.add(arrived):
+                    if greeted:
+                        self.inbox.append((member, decode(content)))
+                        self._inbox_bytes += len(content)
+                    else:
+                        self._take_hello(member, content, line)
+                        greeted = True
             if self.inbox:
                 self._ring()
             return not ended and self._inbox_bytes <= self._settings.inbox_bytes_max
@@ -377,7 +380,7 @@ class Transport:
                 await self._room.park()
             await self._readiness.serve(line.fileno(), read)
 
-    def _take_hello(self, member: str, content: bytes, line: Line) -> None:
+    def _take_hello(self, member: str, content: bytes, line: TlsConnection) -> None:
         """Adopts the address that a peer announces, because the log can record a new one only with a quorum."""
         port, address = decode_hello(content)
         greeted = self._greeted[member] = Peer(member, address or line.address(), port)

@@ -8,7 +8,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.rules.addresses import parse_network
 from spec.exports import REGION
-from spec.kinds import Choice, Flag, Integer, Own, Pairs, Schema, Text, elements, one_of, text_of
+from spec.kinds import Choice, Custom, Flag, Integer, Pairs, Schema, Text, elements, one_of, text_of
 from spec.network import PROTOCOLS
 from spec.placement import CONSTRAINT
 from spec.problems import KeyPath
@@ -60,7 +60,7 @@ _BALANCE = Table(
 
 class _Balance(Part):
     def check(self, value: Any, at: KeyPath) -> None:
-        policy = Choice(POLICIES).words(value.policy)
+        policy = Choice(POLICIES).format_value(value.policy)
         if policy == "weighted" and not value.weights:
             at.refuse("has policy weighted and no weights")
         if policy != "weighted" and value.weights:
@@ -70,11 +70,11 @@ class _Balance(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = (self._shown(side or objects.Balance()) for side in (old, new))
+        was, now = (self._format_balance(side or objects.Balance()) for side in (old, new))
         return [f"{label} {was} -> {now}" if was != now else "weights of balancing changed"]
 
-    def _shown(self, value: Any) -> str:
-        return Choice(POLICIES).words(value.policy) + (", local first" if value.local_first else "")
+    def _format_balance(self, value: Any) -> str:
+        return Choice(POLICIES).format_value(value.policy) + (", local first" if value.local_first else "")
 
 
 def _selector(value: Any, selector: Any, at: KeyPath) -> None:
@@ -198,25 +198,25 @@ def _check_ports(value: Any, at: KeyPath) -> None:
             at[index].refuse(f"{port.first}-{last} is not a range within 1 to 65535")
 
 
-def _rules_kind(word: str) -> Own:
-    """Returns the kind for a list of policy rules. `word` is "from" for ingress and "to" for egress."""
-    other = "to" if word == "from" else "from"
+def _rules_kind(peers_key: str) -> Custom:
+    """Returns the kind for a list of policy rules. `peers_key` is "from" for ingress and "to" for egress."""
+    other = "to" if peers_key == "from" else "from"
 
     def fill(value: Any, policy: Any, at: KeyPath) -> None:
-        rules = policy.ingress if word == "from" else policy.egress
+        rules = policy.ingress if peers_key == "from" else policy.egress
         rules.SetInParent()
         for place, entry in elements(value, at):
             rule = rules.rules.add()
             settings = entry if isinstance(entry, dict) else {}
             if settings is not entry:
-                place.refuse(f"must have {word} or ports; write {{}} to allow everything")
-            for key in settings.keys() - {word, "ports"}:
-                hint = f" ({'ingress' if word == 'from' else 'egress'} has {word})" if key == other else ""
+                place.refuse(f"must have {peers_key} or ports; write {{}} to allow everything")
+            for key in settings.keys() - {peers_key, "ports"}:
+                hint = f" ({'ingress' if peers_key == 'from' else 'egress'} has {peers_key})" if key == other else ""
                 place[key].refuse(f"is not supported by Fairway{hint}")
-            if word in settings:
-                peers = list(elements(settings[word], place[word]))
+            if peers_key in settings:
+                peers = list(elements(settings[peers_key], place[peers_key]))
                 if not peers:
-                    place[word].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
+                    place[peers_key].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
                 for peer_at, peer in peers:
                     _peer(peer, rule.peers.add(), peer_at)
             if "ports" in settings:
@@ -228,10 +228,10 @@ def _rules_kind(word: str) -> Own:
             return
         for index, rule in enumerate(value.rules):
             if len(rule.peers) > PEERS_MAX:
-                at[index][word].refuse(f"has {len(rule.peers)} peers; the limit is {PEERS_MAX}")
+                at[index][peers_key].refuse(f"has {len(rule.peers)} peers; the limit is {PEERS_MAX}")
                 continue
             for number, peer in enumerate(rule.peers):
-                _check_peer(peer, at[index][word][number])
+                _check_peer(peer, at[index][peers_key][number])
             _check_ports(rule.ports, at[index]["ports"])
 
     schema: Schema = {
@@ -239,13 +239,13 @@ def _rules_kind(word: str) -> Own:
         "items": {
             "type": "object",
             "properties": {
-                word: {"type": "array", "items": {"type": "object"}},
+                peers_key: {"type": "array", "items": {"type": "object"}},
                 "ports": {"type": ["array", "string", "integer"]},
             },
             "additionalProperties": False,
         },
     }
-    return Own(fill, check, schema=schema)
+    return Custom(fill, check, schema=schema)
 
 
 RULES = (
@@ -271,7 +271,7 @@ def check_directions(policy: Any, at: KeyPath) -> None:
         at.refuse("needs ingress or egress")
 
 
-SELECTOR = Own(_selector, schema={"type": "object"})
+SELECTOR = Custom(_selector, schema={"type": "object"})
 NAME = Text(
     r"[a-z0-9]([a-z0-9_.-]{0,61}[a-z0-9])?", what="a name; use at most 63 lower-case letters, digits, -, _ and ."
 )

@@ -12,13 +12,13 @@ from proto import objects_pb2 as objects
 from proto.rules.device_rules import (
     DEVICES_MAX,
     REQUESTS_MAX,
+    format_device_request,
     is_kind,
     parse_property,
-    request_words,
     requests_problem,
     split_name,
 )
-from spec.kinds import Integer, Own, Schema, elements, entries, set_changes, text_of
+from spec.kinds import Custom, Integer, Schema, elements, entries, set_changes, text_of
 from spec.problems import KeyPath
 from spec.table import Field
 
@@ -61,17 +61,17 @@ def _gpus(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `gpus`: "all", a number, or a list in the format of `reservations.devices`."""
     if isinstance(value, list):
         for place, entry in elements(value, at):
-            _reserved(entry, spec.resources, place, gpus=True)
+            _read_reserved_devices(entry, spec.resources, place, gpus=True)
         return
     _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_count(value, at)), spec.resources, at)
 
 
 def _reservations(value: Any, spec: Any, at: KeyPath) -> None:
     for place, entry in elements(value, at):
-        _reserved(entry, spec.resources, place, gpus=False)
+        _read_reserved_devices(entry, spec.resources, place, gpus=False)
 
 
-def _reserved(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
+def _read_reserved_devices(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
     fields = entries(value, at)
     if fields.get("options"):
         at["options"].refuse("is not supported by Fairway (a CDI specification defines how a device is passed on)")
@@ -124,7 +124,7 @@ def _count(value: Any, at: KeyPath) -> int:
         return 1
 
 
-def _asked(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `x-fairway.devices`."""
     for place, entry in elements(value, at):
         fields = entries(entry, place)
@@ -161,9 +161,9 @@ def _check(value: Any, at: KeyPath) -> None:
         at.refuse(problem)
 
 
-class Requests(Own):
+class Requests(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, request_words) or [f"{label}s changed"]
+        return set_changes(label, old, new, format_device_request) or [f"{label}s changed"]
 
 
 _COUNT: Schema = {"type": ["integer", "string"], "description": "a number, or all"}
@@ -190,13 +190,13 @@ _ASKED: Schema = {
 }
 _ABOUT = "[GPUs and other devices](devices.md)"
 DEVICES = (
-    Field("gpus", "", Own(_gpus, schema={"anyOf": [_COUNT, {"type": "array", "items": _RESERVED}]}), _ABOUT),
+    Field("gpus", "", Custom(_gpus, schema={"anyOf": [_COUNT, {"type": "array", "items": _RESERVED}]}), _ABOUT),
     Field(
         "deploy.resources.reservations.devices",
         "",
-        Own(_reservations, schema={"type": "array", "items": _RESERVED}),
+        Custom(_reservations, schema={"type": "array", "items": _RESERVED}),
         _ABOUT,
     ),
-    Field("x-fairway.devices", "", Own(_asked, schema={"type": "array", "items": _ASKED}), _ABOUT),
+    Field("x-fairway.devices", "", Custom(_read_devices, schema={"type": "array", "items": _ASKED}), _ABOUT),
     Field("x-fairway.devices", "resources.devices", Requests(lambda value, spec, at: None, _check), label="device"),
 )

@@ -6,7 +6,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from proto.rules.cron import CronError, UnknownZone, parse
-from spec.kinds import Choice, Duration, Flag, Integer, Own, Text, entries
+from spec.kinds import Choice, Custom, Duration, Flag, Integer, Text, entries
 from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field, Part, Table
@@ -45,12 +45,12 @@ def _stateful(value: Any, spec: Any, at: KeyPath) -> None:
         spec.stateful.SetInParent()
 
 
-class _Stateful(Own):
+class _Stateful(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return [f"{_stateful_words(old)} -> {_stateful_words(new)}"]
+        return [f"{_format_stateful(old)} -> {_format_stateful(new)}"]
 
 
-def _stateful_words(stateful: objects.Stateful | None) -> str:
+def _format_stateful(stateful: objects.Stateful | None) -> str:
     if stateful is None:
         return "not stateful"
     if stateful.unordered:
@@ -58,13 +58,13 @@ def _stateful_words(stateful: objects.Stateful | None) -> str:
     return "stateful, unordered restarts" if stateful.unordered_restarts else "stateful"
 
 
-def _check_stateful(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind != objects.SERVICE_KIND_REPLICATED:
+def _check_stateful(context: Any, at: KeyPath) -> None:
+    if context.spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("is for replicated services")
 
 
-def _for_jobs(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind not in JOBS:
+def _for_jobs(context: Any, at: KeyPath) -> None:
+    if context.spec.kind not in JOBS:
         at.refuse("is for jobs: set deploy.mode to replicated-job or global-job")
 
 
@@ -100,10 +100,10 @@ class _Schedule(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return [f"{label} {_schedule_words(old)} -> {_schedule_words(new)}"]
+        return [f"{label} {_format_schedule(old)} -> {_format_schedule(new)}"]
 
 
-def _schedule_words(schedule: Any) -> str:
+def _format_schedule(schedule: Any) -> str:
     if schedule is None:
         return "none"
     missed = "run missed" if schedule.run_missed else "skip missed"
@@ -143,17 +143,17 @@ KIND = (
 )
 
 
-def settle_job(spec: Any, said: Any, at: KeyPath) -> None:
+def settle_job(spec: Any, given: Any, at: KeyPath) -> None:
     """Applies a job's restart defaults: failed tasks are retried JOB_TRIES_MAX times unless the file overrides it."""
     if spec.kind not in JOBS:
         return
-    policy = entries(entries(said.get("deploy"), at).get("restart_policy"), at)
+    policy = entries(entries(given.get("deploy"), at).get("restart_policy"), at)
     if spec.restart.condition == objects.RestartPolicy.CONDITION_ANY:
         again = "would run successful jobs again"
         if policy.get("condition"):
             at["deploy"]["restart_policy"]["condition"].refuse(f"{again}; use on-failure or none")
-        elif said.get("restart"):
+        elif given.get("restart"):
             at["restart"].refuse(f'{again}; use on-failure or "no"')
         spec.restart.condition = objects.RestartPolicy.CONDITION_ON_FAILURE
-    if not spec.restart.max_attempts and "max_attempts" not in policy and not said.get("restart"):
+    if not spec.restart.max_attempts and "max_attempts" not in policy and not given.get("restart"):
         spec.restart.max_attempts = JOB_TRIES_MAX

@@ -38,7 +38,8 @@ from spec.volumes.storage import DRIVERS, STORAGE
 
 MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"
-_BEGIN, _END = "<!-- {}: made by python -m {} -->", "<!-- end of {} -->"
+_BEGIN = "<!-- {}: made by python -m {} -->"
+_END = "<!-- end of {} -->"
 _SAME = "As in Docker"
 # Keys that are not listed here go into the first section, "Containers".
 _SECTIONS: dict[str, tuple[Field, ...]] = {
@@ -62,10 +63,10 @@ def parts() -> dict[str, list[str]]:
         "options of a volume": _volume_options(),
         "methods": _methods(),
         "keys": _keys(),
-        "keys of http": _described((field.key, field) for field in TABLE.fields),
-        "keys of a route": _described(ROUTE.rows()),
-        "keys of mesh": _described(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
-        "keys of export": _described(exports.TABLE.rows()),
+        "keys of http": _description_table((field.key, field) for field in TABLE.fields),
+        "keys of a route": _description_table(ROUTE.rows()),
+        "keys of mesh": _description_table(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
+        "keys of export": _description_table(exports.TABLE.rows()),
         "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
     }
 
@@ -99,7 +100,7 @@ def _volume_options() -> list[str]:
     return [*rows, *(f"| `backup.{field.key}` | | {field.about} |" for field in POLICY.fields)]
 
 
-def _described(rows: Iterable[tuple[str, Field]]) -> list[str]:
+def _description_table(rows: Iterable[tuple[str, Field]]) -> list[str]:
     return _table([(f"`{key}`", field.about) for key, field in rows if field.about])
 
 
@@ -140,7 +141,8 @@ def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
     found: dict[Path, str] = {}
     texts = {path: path.read_text() for path in sorted(DOCS.rglob("*.md"))}
     for name, lines in generated.items():
-        begin, end = _BEGIN.format(name, module), _END.format(name)
+        begin = _BEGIN.format(name, module)
+        end = _END.format(name)
         path = next((path for path, text in texts.items() if begin in text and end in text), None)
         if path is None:
             raise SystemExit(f"no page in {DOCS.name}/ has a part between {begin!r} and {end!r}")

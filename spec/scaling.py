@@ -7,7 +7,7 @@ from typing import Any
 
 from proto import objects_pb2 as objects
 from spec import formatting
-from spec.kinds import Duration, Integer, Own, Scaled, text_of
+from spec.kinds import Custom, Duration, Integer, Scaled, text_of
 from spec.placement import REPLICAS_MAX
 from spec.problems import KeyPath
 from spec.rollout import JOBS, METRIC, MILLION, share_millionths
@@ -111,10 +111,10 @@ class _Autoscale(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return [f"{label} {_scale_words(old)} -> {_scale_words(new)}"]
+        return [f"{label} {_format_autoscale(old)} -> {_format_autoscale(new)}"]
 
 
-def _scale_words(scale: Any) -> str:
+def _format_autoscale(scale: Any) -> str:
     if scale is None:
         return "by hand"
     parts = [
@@ -137,9 +137,9 @@ def _number(value: float) -> str:
     return str(int(value)) if math.isclose(value, int(value)) else f"{value:g}"
 
 
-def _check_autoscale(whole: Any, at: KeyPath) -> None:
-    spec = whole.spec
-    resources = whole.spec.resources
+def _check_autoscale(context: Any, at: KeyPath) -> None:
+    spec = context.spec
+    resources = context.spec.resources
     scale = spec.autoscale
     if spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("is for replicated services")
@@ -151,15 +151,15 @@ def _check_autoscale(whole: Any, at: KeyPath) -> None:
         at["memory"].refuse("is a share of what deploy.resources reserves or limits: set memory there")
 
 
-def settle_replicas(spec: Any, said: bool, at: KeyPath) -> None:
+def settle_replicas(spec: Any, is_given: bool, at: KeyPath) -> None:
     """Checks an autoscaled service's replica count against its bounds.
 
-    If the file gives no count (`said` is false), sets it to 0, which makes the cluster keep the current one.
+    If the file gives no count (`is_given` is false), sets it to 0, which makes the cluster keep the current one.
     """
     if not spec.HasField("autoscale") or spec.kind != objects.SERVICE_KIND_REPLICATED:
         return
     scale = spec.autoscale
-    if not said:
+    if not is_given:
         spec.replicas = 0
     elif not scale.replicas_min <= spec.replicas <= scale.replicas_max:
         bounds = f"{scale.replicas_min} to {scale.replicas_max}"
@@ -195,7 +195,7 @@ def _check_budget(value: Any, at: KeyPath) -> None:
         at.refuse("is more than 100%")
 
 
-def budget_words(budget: Any) -> str:
+def format_budget(budget: Any) -> str:
     """Formats a disruption budget, such as "max_unavailable 25%"."""
     for key, (count, share) in _BOUNDS.items():
         if budget.WhichOneof("bound") == count:
@@ -205,8 +205,8 @@ def budget_words(budget: Any) -> str:
     return "none"
 
 
-def _budget_not_for_jobs(whole: Any, at: KeyPath) -> None:
-    if whole.spec.kind in JOBS:
+def _budget_not_for_jobs(context: Any, at: KeyPath) -> None:
+    if context.spec.kind in JOBS:
         at.refuse("cannot be used for jobs")
 
 
@@ -223,10 +223,10 @@ SCALING = (
     Field(
         "x-fairway.disruption_budget",
         "disruption_budget",
-        Own(
+        Custom(
             _budget,
             _check_budget,
-            budget_words,
+            format_budget,
             {
                 "type": "object",
                 "properties": {key: {"type": ["integer", "string"]} for key in _BOUNDS},

@@ -18,12 +18,12 @@ from spec.exports import EXPORT
 from spec.health import HEALTH
 from spec.http.service import HTTP
 from spec.jobs import KIND, settle_job
-from spec.kinds import Flag, Own, Pairs, entries, text_of, word_of
+from spec.kinds import Custom, Flag, Pairs, entries, text_of, word_of
 from spec.lifecycle import LIFECYCLE
 from spec.logging import LOGS
 from spec.metrics import METRICS
 from spec.network import NETWORK
-from spec.placement import FOLLOWING, PLACEMENT, RESTART_DELAY_MS
+from spec.placement import GLOBAL_KINDS, PLACEMENT, RESTART_DELAY_MS
 from spec.problems import KeyPath
 from spec.resources import RESOURCES
 from spec.rollout import ROLLOUT
@@ -48,7 +48,7 @@ HINTS = {
 }
 
 
-def _nothing(value: Any, message: Any, at: KeyPath) -> None:
+def _skip_key(value: Any, message: Any, at: KeyPath) -> None:
     """Skips a key that is read elsewhere."""
 
 
@@ -81,25 +81,25 @@ SERVICE = Table(
     Field(
         "x-fairway.mounts",
         "",
-        Own(_nothing, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
+        Custom(_skip_key, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
         "How to deploy a [project file](project-files.md): `ship`, `seed` or `data` for each path",
     ),
-    Field("deploy.labels", "", Own(_nothing, schema=Pairs.schema), "Labels of the service"),
-    Field("profiles", "", Own(_nothing, schema={"type": "array", "items": {"type": "string"}}), "As in Compose"),
+    Field("deploy.labels", "", Custom(_skip_key, schema=Pairs.schema), "Labels of the service"),
+    Field("profiles", "", Custom(_skip_key, schema={"type": "array", "items": {"type": "string"}}), "As in Compose"),
     Field(
         "build",
         "",
-        Own(_nothing, schema={"type": ["string", "object"]}),
+        Custom(_skip_key, schema={"type": ["string", "object"]}),
         "[Built](images.md#build) on your machine and loaded into the cluster",
     ),
-    Field("attach", "", Own(_nothing, schema=Flag.schema), "No effect. Use `fairway logs`"),
+    Field("attach", "", Custom(_skip_key, schema=Flag.schema), "No effect. Use `fairway logs`"),
     *WITHOUT_EFFECT,
     hints=HINTS,
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class ServiceContext:
     """Gives a field's rule access to the whole service and its app."""
 
     app: control.AppSpec
@@ -136,17 +136,17 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
             spec.ClearField(name)
 
 
-def check_service(whole: Whole, at: KeyPath) -> None:
+def check_service(context: ServiceContext, at: KeyPath) -> None:
     """Runs all checks of a service that need no cluster state."""
-    SERVICE.check(whole.spec, at, whole)
-    check_secret_variables(whole.spec.container, at)
-    if not whole.spec.container.image:
+    SERVICE.check(context.spec, at, context)
+    check_secret_variables(context.spec.container, at)
+    if not context.spec.container.image:
         at.refuse("has no image")
 
 
 def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath) -> None:
     """Clears a global service's replica count. A count in a file is rejected; one in an API message is ignored."""
-    if spec.kind not in FOLLOWING:
+    if spec.kind not in GLOBAL_KINDS:
         return
     spec.replicas = 0
     for given, place in ((said.get("scale"), at["scale"]), (deploy.get("replicas"), at["deploy"]["replicas"])):
@@ -163,11 +163,11 @@ def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
             spec.ports.remove(port)
 
 
-def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_quota(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath) -> None:
     """Converts `cpu_quota`, the CPU time per period, to a CPU limit."""
-    if str(said.get("cpu_quota")) == "-1":  # no limit
+    if str(given.get("cpu_quota")) == "-1":  # no limit
         return
-    if "cpu_quota" not in said:
+    if "cpu_quota" not in given:
         if spec.container.shares.cpu_period_us and not spec.resources.cpu_limit_millis:
             at["cpu_period"].refuse("has no effect without a limit; add cpus or cpu_quota")
         return
@@ -175,7 +175,7 @@ def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPat
         at["cpu_quota"].refuse("cannot be combined with cpus")
         return
     try:
-        quota_us = MICROSECONDS.parse(said["cpu_quota"])
+        quota_us = MICROSECONDS.parse(given["cpu_quota"])
     except ValueError as error:
         at["cpu_quota"].refuse(str(error))
         return
@@ -183,12 +183,12 @@ def _settle_quota(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPat
     spec.resources.cpu_limit_millis = max(1, quota_us * 1000 // period_us)
 
 
-def _settle_swap(spec: objects.ServiceSpec, said: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_swap(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath) -> None:
     """Derives the swap limit from `memswap_limit`, which is memory plus swap, as in Docker. 0 means unset."""
     at = at["memswap_limit"]
     limit_bytes = spec.resources.memory_limit_bytes
     try:
-        text = text_of(said.get("memswap_limit")).strip()
+        text = text_of(given.get("memswap_limit")).strip()
         total_bytes = -1 if text == "-1" else values.size_bytes(text or "0")
     except ValueError as error:
         at.refuse(str(error))

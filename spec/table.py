@@ -76,24 +76,24 @@ class Table:
         self._refuse_unknown(self._keys, value, at, "")
         for field in self._readers:
             keys = (field.key, *field.also)
-            given = [(key, setting) for key in keys if (setting := _below(value, key.split("."))) is not None]
+            given = [(key, setting) for key in keys if (setting := _value_at(value, key.split("."))) is not None]
             if given:
                 self._fill(field, given, message, at)
 
-    def _fill(self, field: Field, said: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
+    def _fill(self, field: Field, given: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
         """Reads one field. If it is given under several aliases, their values must agree."""
         *path, name = field.target.split(".")
         for part in path:
             message = getattr(message, part)
         first_key = ""
         previous = None
-        for key, value in said:
+        for key, value in given:
             place = at.below(key.split("."))
             try:
                 field.kind.fill(value, message, name, place)
             except ValueError as error:
                 place.refuse(str(error))
-            current = value_of(message, name) if len(said) > 1 else None
+            current = value_of(message, name) if len(given) > 1 else None
             if first_key and current != previous:
                 place.refuse(f"differs from {first_key}; remove one of them")
             first_key = first_key or key
@@ -116,20 +116,20 @@ class Table:
             return f"is not supported by Fairway ({self.hints[path]})"
         return why_unknown(key, known)
 
-    def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
+    def check(self, message: Any, at: KeyPath, context: Any = None) -> None:
         """Validates the fields that are set. Their rules receive `whole`, which defaults to the message."""
-        self._check(self._targets, message, at, message if whole is None else whole)
+        self._check(self._targets, message, at, message if context is None else context)
 
-    def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, whole: Any) -> None:
+    def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, context: Any) -> None:
         for descriptor, value in message.ListFields():  # skips unset fields, which are the majority
             found = known.get(descriptor.name)
             if isinstance(found, dict):
-                self._check(found, value, at, whole)
+                self._check(found, value, at, context)
             elif found is not None:
                 place = at.below(found.path)
                 found.kind.check(value, place)
                 if found.rule is not None:
-                    found.rule(whole, place)
+                    found.rule(context, place)
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
         """Describes the changes that replace tasks, or the other changes if `restarts` is false."""
@@ -234,8 +234,8 @@ class Parts(Part):
         for index, item in enumerate(value):
             self.table.check(item, at[index])
 
-    def words(self, value: Any) -> str:
-        return ", ".join(map(self._shown, value)) if self._shown is not None else super().words(value)
+    def format_value(self, value: Any) -> str:
+        return ", ".join(map(self._shown, value)) if self._shown is not None else super().format_value(value)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         if self._shown is None:
@@ -282,7 +282,7 @@ def _differences(known: Mapping[str, Any], left: Any, right: Any) -> Iterator[tu
             yield found, old.get(name), new.get(name)
 
 
-def _below(value: Any, path: Sequence[str]) -> Any:
+def _value_at(value: Any, path: Sequence[str]) -> Any:
     """Returns the value at a path of nested mappings, or None."""
     for key in path:
         value = value.get(key) if isinstance(value, dict) else None

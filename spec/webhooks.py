@@ -16,13 +16,18 @@ from spec.app import app_name_problem
 from spec.forms import CA_PEM, Form, Sealed, SealedLines
 from spec.kinds import Choice, Duration, Text, TextList, read_by
 from spec.problems import KeyPath
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 from spec.table import Field
 from spec.webhook_bodies import headers_in, template_problem
 
-ALL, WARNING, AUDIT, ALERT = "all", "warning", "audit", "alert"  # ALL includes neither AUDIT nor ALERT
+ALL = "all"  # includes neither AUDIT nor ALERT
+WARNING = "warning"
+AUDIT = "audit"
+ALERT = "alert"
 CRITICAL_ALERTS = f"{ALERT}.critical"
-STARTTLS, IMPLICIT_TLS, PLAIN_SMTP = "smtp", "smtps", "smtp+insecure"
+STARTTLS = "smtp"
+IMPLICIT_TLS = "smtps"
+PLAIN_SMTP = "smtp+insecure"
 MAIL_PORTS = {STARTTLS: 587, IMPLICIT_TLS: 465, PLAIN_SMTP: 25}
 PORTS = {"http": 80, "https": 443, **MAIL_PORTS}
 HEARTBEAT_INTERVAL_MS = 60_000
@@ -102,12 +107,16 @@ def _url_problem(text: str) -> str:
 def _check(webhook: Webhook, at: KeyPath) -> None:
     url = webhook.sealed_url.decode(errors="replace")
     if url and not _url_problem(url):
-        for key, problem in (*_misplaced(webhook), *_route_problems(webhook, url), *_content_problems(webhook, url)):
+        for key, problem in (
+            *_misplaced_options(webhook),
+            *_route_problems(webhook, url),
+            *_content_problems(webhook, url),
+        ):
             at[key].refuse(problem)
 
 
-def _misplaced(webhook: Webhook) -> Iterator[tuple[str, str]]:
-    word = TYPES.words(webhook.type)
+def _misplaced_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
+    word = TYPES.format_value(webhook.type)
     for field in WEBHOOK.fields:
         if field.key in _TYPES_WITH:
             given = getattr(webhook, field.target)
@@ -179,7 +188,7 @@ def _url_warning(url: str) -> str:
 
 def _event_problem(text: str) -> str:
     kind, _, action = text.partition(".")
-    if kind == ALERT or (kind in (ALL, WARNING, AUDIT) and not action) or kind in WORDS:
+    if kind == ALERT or (kind in (ALL, WARNING, AUDIT) and not action) or kind in STORED_BY_NAME:
         return ""
     return f"{text!r} is not {ALL}, {WARNING}, {ALERT}, {AUDIT}, or a kind like node or task.failed"
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import IO
 
 CHUNK_BYTES = 1 << 20
-EXTENTS_A_CALL = 4096
+EXTENTS_PER_CALL = 4096
 # <linux/fs.h>
 FICLONE = 0x40049409
 FIFREEZE = 0xC0045877
@@ -49,7 +49,8 @@ def differences(new: Sequence[Extent], old: Sequence[Extent]) -> Iterator[Range]
         return extents[index] if index >= 0 and offset < extents[index][1] else None
 
     for start, end in itertools.pairwise(sorted({edge for extent in (*new, *old) for edge in extent[:2]})):
-        after, before = at(new, start), at(old, start)
+        after = at(new, start)
+        before = at(old, start)
         if after is None and before is not None:
             yield start, end, False
         elif after is not None and (before is None or after[2] is None or after[2] != before[2]):
@@ -60,7 +61,9 @@ def _extents(file: int) -> list[Extent]:
     found: list[Extent] = []
     offset = 0
     while True:
-        answer = bytearray(_MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_A_CALL)) + bytes(_EXTENT.size * EXTENTS_A_CALL)
+        answer = bytearray(_MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_PER_CALL)) + bytes(
+            _EXTENT.size * EXTENTS_PER_CALL
+        )
         fcntl.ioctl(file, _FIEMAP, answer)
         count = _MAP.unpack_from(answer)[3]
         if not count:
@@ -85,14 +88,14 @@ def data_ranges(file: int, offset: int = 0) -> Iterator[Range]:
         yield start, end, True
 
 
-def _fresh(path: str) -> int:
+def _create_empty(path: str) -> int:
     Path(path).unlink(missing_ok=True)
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
 
 
 def clone(image: str, target: str, mount: str = "") -> None:
     source = os.open(image, os.O_RDONLY)
-    file = _fresh(target)
+    file = _create_empty(target)
     top = os.open(mount, os.O_RDONLY) if mount else None
     if top is not None and not os.path.ismount(mount):
         raise OSError(f"{mount} is not mounted")
@@ -122,7 +125,7 @@ def send(image: str, parent: str = "") -> None:
 
 
 def receive(image: str, bytes_max: str, parent: str = "") -> None:
-    file = _fresh(image)
+    file = _create_empty(image)
     libc = ctypes.CDLL(None, use_errno=True)
     if parent:
         fcntl.ioctl(file, FICLONE, os.open(parent, os.O_RDONLY))

@@ -30,7 +30,7 @@ HTTP2 = "HTTP/2"
 
 
 @dataclass(frozen=True)
-class Way:
+class LoadTarget:
     network: Path  # the client's namespace
     address: str
     port: int
@@ -69,22 +69,22 @@ class Way:
         return [*place, *from_debian("usr/bin/h2load", "nghttp2-client"), *options, url]
 
 
-def figures(name: str, way: Way, seconds: float, cores: str) -> dict[str, float]:
+def figures(name: str, way: LoadTarget, seconds: float, cores: str) -> dict[str, float]:
     """Runs the load, and returns its figures. Raises LabError if a request fails, since fast errors would look good."""
     with tempfile.NamedTemporaryFile("r") as log:
         before = user_and_kernel_seconds(way.pids)
-        said = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
+        output = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
         after = user_and_kernel_seconds(way.pids)
         times_ms = sorted(int(line.split()[2]) / 1000 for line in log)
-    rate = re.search(r"(?s)([\d.]+) req/s.* 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx", said)
+    rate = re.search(r"(?s)([\d.]+) req/s.* 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx", output)
     if not rate or not times_ms:
-        raise LabError(f"requests through {name} failed: {said}")
+        raise LabError(f"requests through {name} failed: {output}")
     found = {f"p{rank}": times_ms[len(times_ms) * rank // 100] for rank in (50, 99)}
     user, kernel = ((end - start) / len(times_ms) * 1e6 for start, end in zip(before, after, strict=True))
     return found | {"rate": float(rate[1]), "user": user, "kernel": kernel, "memory": pss_mb(way.pids)}
 
 
-def profile(way: Way, seconds: float, cores: str, file: Path) -> str:
+def profile(way: LoadTarget, seconds: float, cores: str, file: Path) -> str:
     """Returns the shares of the proxy's CPU time by binary, or the reason why there is no profile.
 
     The profile by function is written to `file`. Envoy's binary is stripped, so it shows only addresses.
@@ -95,14 +95,14 @@ def profile(way: Way, seconds: float, cores: str, file: Path) -> str:
     record = ["perf", "record", "-NB", "-e", "cpu-clock", "-o", str(data), "-p", ",".join(map(str, way.pids))]
     try:
         output_of([*record, "--", *way.load(seconds, cores)], "perf record")
-        said = output_of(["perf", "report", "-i", str(data), "--stdio", "-qn", "--sort", "dso,symbol"], "perf report")
+        output = output_of(["perf", "report", "-i", str(data), "--stdio", "-qn", "--sort", "dso,symbol"], "perf report")
     except LabError as error:
         return f"none; {error}"
     finally:
         data.unlink(missing_ok=True)
-    file.write_text(re.sub(r" {2,}", "  ", said))
+    file.write_text(re.sub(r" {2,}", "  ", output))
     samples: Counter[str] = Counter()
-    for count, binary in re.findall(r"% +(\d+) +(\S+)", said):
+    for count, binary in re.findall(r"% +(\d+) +(\S+)", output):
         samples[binary] += int(count)
     shares = ", ".join(f"{part} {count / samples.total():.0%}" for part, count in samples.most_common(3))
     return f"{shares} ({samples.total()} samples)"

@@ -39,7 +39,7 @@ GRPC_RATIO_MIN = 0.13
 
 
 @dataclass
-class Found:
+class Results:
     """Holds one side's measurements."""
 
     loads: dict[tuple[str, int], list[Load]] = field(default_factory=dict)
@@ -57,7 +57,7 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
     """Measures the named sides ("fairway", "etcd"). `brief` measures only what has a bar, in fewer rounds."""
     rounds = BRIEF_ROUNDS if brief else ROUNDS
     loads = [load for load in LOADS if load[0] == "write" or not brief]
-    found = {"fairway": Found(), "etcd": Found()}
+    found = {"fairway": Results(), "etcd": Results()}
     grpc: list[Load] = []
     grpc_single: list[Load] = []
     makers = [make for make in (EtcdMembers, FairwayMembers) if make.name in sides]
@@ -66,24 +66,24 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
         for make in makers:
             members.append(make(FOLDER))
             stack.enter_context(members[-1])
-        for one in members:
-            _idle(one, found[one.name])
+        for member in members:
+            _idle(member, found[member.name])
         disturbed = {load: _alternate(members, found, *load, rounds) for load in loads}
         for _ in range(FAILOVERS):
-            for one in members:
-                found[one.name].failover_seconds.append(one.failover_seconds())
-                _say(one.name, f"{found[one.name].failover_seconds[-1]:.2f} s from the leader's end to a write")
-                if isinstance(one, FairwayMembers):
-                    before, after = one.term_after_burning(BURN_SECONDS)
-                    found[one.name].elections.append(after - before)
+            for member in members:
+                found[member.name].failover_seconds.append(member.failover_seconds())
+                _say(member.name, f"{found[member.name].failover_seconds[-1]:.2f} s from the leader's end to a write")
+                if isinstance(member, FairwayMembers):
+                    before, after = member.term_after_burning(BURN_SECONDS)
+                    found[member.name].elections.append(after - before)
         if not brief:
             for _ in range(FAILOVERS):
                 time.sleep(SETTLE_SECONDS)
-                for one in members:
-                    found[one.name].frozen_seconds.append(one.failover_seconds(signal.SIGSTOP))
+                for member in members:
+                    found[member.name].frozen_seconds.append(member.failover_seconds(signal.SIGSTOP))
     for make in makers:
-        with make(FOLDER) as one:  # new members: the loads have left more objects on the faster side
-            _full(one, found[one.name])
+        with make(FOLDER) as member:  # new members: the loads have left more objects on the faster side
+            _full(member, found[member.name])
     if "fairway" in sides:
         with GrpcSide() as lab:
             grpc_single += [lab.write_singly(64, WINDOW_SECONDS) for _ in range(rounds)]
@@ -96,7 +96,7 @@ def _say(side: str, text: str) -> None:
     print(f"{side}: {text}", file=sys.stderr, flush=True)
 
 
-def _idle(members: FairwayMembers | EtcdMembers, found: Found) -> None:
+def _idle(members: FairwayMembers | EtcdMembers, found: Results) -> None:
     time.sleep(SETTLE_SECONDS)
     found.idle_percent = cpu_percent([[pid] for pid in members.pids()], IDLE_SECONDS)
     found.fresh_mb = [pss_mb([pid]) for pid in members.pids()]
@@ -104,14 +104,14 @@ def _idle(members: FairwayMembers | EtcdMembers, found: Found) -> None:
 
 
 def _alternate(
-    members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Found], what: str, clients: int, count: int
+    members: Sequence[FairwayMembers | EtcdMembers], found: dict[str, Results], what: str, clients: int, count: int
 ) -> float:
     """Alternates one load between the sides, keeps the calmest rounds, and returns other processes' CPU share."""
 
     def one_round() -> list[Load]:
-        return [_load(one, what, clients) for one in members]
+        return [_load(member, what, clients) for member in members]
 
-    rounds, share = calmest(count, lambda: [pid for one in members for pid in one.pids()], one_round)
+    rounds, share = calmest(count, lambda: [pid for member in members for pid in member.pids()], one_round)
     for position, one in enumerate(members):
         found[one.name].loads[what, clients] = [loads[position] for loads in rounds]
     return share
@@ -126,7 +126,7 @@ def _load(members: FairwayMembers | EtcdMembers, what: str, clients: int) -> Loa
     return load
 
 
-def _full(members: FairwayMembers | EtcdMembers, found: Found) -> None:
+def _full(members: FairwayMembers | EtcdMembers, found: Results) -> None:
     members.fill(OBJECTS)
     time.sleep(SETTLE_SECONDS)
     found.full_mb = [pss_mb([pid]) for pid in members.pids()]
@@ -138,15 +138,16 @@ def _full(members: FairwayMembers | EtcdMembers, found: Found) -> None:
 
 
 def _report(
-    ours: Found,
-    etcd: Found,
+    ours: Results,
+    etcd: Results,
     grpc: list[Load],
     grpc_single: list[Load],
     disturbed: dict[tuple[str, int], float],
 ) -> Report:
     report = Report("raft", f"Three members, every write on the disks of a majority, values of {VALUE_BYTES} bytes")
     for what, clients in LOADS:
-        mine, theirs = ours.loads.get((what, clients), []), etcd.loads.get((what, clients), [])
+        mine = ours.loads.get((what, clients), [])
+        theirs = etcd.loads.get((what, clients), [])
         if clients == 1:
             for name, values in (("median", "p50_ms"), ("99th percentile", "p99_ms")):
                 row = _compared(f"{what}, one client, {name}", "ms", mine, theirs, values, larger_is_better=False)

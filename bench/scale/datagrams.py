@@ -25,7 +25,7 @@ Peer = tuple[str, int]
 
 
 @dataclass
-class _Waiting:
+class _PendingReply:
     answered: trio.Event = field(default_factory=trio.Event)
     content: bytes | None = None
 
@@ -34,7 +34,7 @@ class Datagrams:
     """Owns the shared sockets. Create it on the thread of the asyncio loop."""
 
     def __init__(self) -> None:
-        self._open: dict[bytes, _Waiting] = {}
+        self._open: dict[bytes, _PendingReply] = {}
         self._asker = _listen(0, self._heard)
         self._probes = _listen(PROBE_PORT, self._probed)
         self._tunnel = _listen(VXLAN_PORT, self._tunnelled)
@@ -42,7 +42,7 @@ class Datagrams:
     async def tell(self, own: str, address: str, content: bytes, seconds_max: float) -> bytes | None:
         """Does what `ProbeSocket.tell` does, from the address `own`."""
         nonce = os.urandom(frame.NONCE_BYTES)
-        waiting = self._open[nonce] = _Waiting()
+        waiting = self._open[nonce] = _PendingReply()
         try:
             _send(self._asker, frame.note(nonce, content), socket.inet_aton(own), (address, PROBE_PORT))
             with trio.move_on_after(seconds_max):
@@ -62,7 +62,10 @@ class Datagrams:
 
     def _tunnelled(self, data: bytes, own: bytes, peer: Peer) -> None:
         """Answers a probe inside VXLAN, by swapping the addresses and ports of each layer."""
-        vxlan, ethernet, ip, udp = data[:8], data[8:22], data[22:42], data[42:50]
+        vxlan = data[:8]
+        ethernet = data[8:22]
+        ip = data[22:42]
+        udp = data[42:50]
         if ethernet[12:] != b"\x08\x00" or not (asked := frame.read(data[50:])) or asked.kind != frame.REQUEST:
             return
         answer = frame.answer(asked.nonce)
@@ -75,19 +78,19 @@ class Datagrams:
 
 def _listen(port: int, take: Callable[[bytes, bytes, Peer], None]) -> socket.socket:
     """Binds a UDP port, and passes each datagram to `take` with its destination address and its sender."""
-    made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    made.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-    made.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
-    made.bind(("", port))
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+    sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
+    sock.bind(("", port))
 
     def read() -> None:
         with contextlib.suppress(OSError):
             for _ in range(_DATAGRAMS_A_WAKE_MAX):
-                data, ancillary, _, peer = made.recvmsg(2048, 64)
+                data, ancillary, _, peer = sock.recvmsg(2048, 64)
                 take(data, ancillary[0][2][8:12], peer)
 
-    asyncio.get_running_loop().add_reader(made, read)
-    return made
+    asyncio.get_running_loop().add_reader(sock, read)
+    return sock
 
 
 def _send(by: socket.socket, data: bytes, own: bytes, peer: Peer) -> None:

@@ -56,7 +56,7 @@ def with_a_copy() -> Iterator[Row]:
 
 
 def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], host_count: int) -> Iterator[Row]:
-    tree = debian_packages.unpacked("fio", ["fio"])
+    tree = debian_packages.unpack_packages("fio", ["fio"])
     root = base_root()
     debian_packages.add_program(root, tree / "usr/bin/fio", "usr/bin/fio", tree)
     root.folders[PATH.lstrip("/")] = 0o755
@@ -72,7 +72,11 @@ def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], h
             _fio(runner, "--rw=write --bs=1m --end_fsync=1")
         for workload in workloads:
             yield from _compare(runners, workload)
-        if problems := [e["problems"] for e in json.loads(side.fairway("volume", "ls", "-o", "json")) if e["problems"]]:
+        if problems := [
+            volume["problems"]
+            for volume in json.loads(side.fairway("volume", "ls", "-o", "json"))
+            if volume["problems"]
+        ]:
             raise LabError(f"the figures do not count, since a volume has problems: {problems}")
 
 

@@ -11,13 +11,13 @@ from typing import TextIO
 
 from cli import pulling
 from cli.building import builders
-from cli.building.choice import Choice, Known, choose, is_from_other_sources
-from cli.building.project import Wishes, build, describe_build, image_of, sections
+from cli.building.choice import Choice, KnownImages, choose, is_from_other_sources
+from cli.building.project import BuildFlags, build, describe_build, image_of, sections
 from cli.building.sources import options_fingerprint
 from cli.compose.model import Model
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.image_names import whole_names
+from cli.image_names import full_names
 from cli.printing import output
 from cli.progress.releases import list_releases
 from cli.regions import is_not_found
@@ -26,7 +26,7 @@ from proto import control_pb2
 from proto.objects_pb2 import Image
 
 
-class When(enum.Enum):
+class BuildPolicy(enum.Enum):
     """Selects which images a deploy builds."""
 
     MISSING = "missing"  # what the cluster lacks
@@ -54,7 +54,7 @@ def provide_images(
     request: control_pb2.DeployAppRequest,
     cluster: Cluster,
     stream: TextIO,
-    when: When = When.MISSING,
+    when: BuildPolicy = BuildPolicy.MISSING,
     builder_name: str = "",
     pulls: bool = False,
 ) -> frozenset[str]:
@@ -67,35 +67,35 @@ def provide_images(
     """
     app = request.app.name
     operation = f"deploy {request.app.name}"
-    pulled_from_registry = partial(_pulled, cluster, app, stream)
+    pulled_from_registry = partial(_try_pull, cluster, app, stream)
     needs = _needs(model, request, cluster, when, builder_name, pulls, partial(pulled_from_registry, True))
     own = {name for name in needs.images if not model.data["services"][name].get("image")}
     local = {needs.images[name] for name in own} | set(request.image_digests)
     wanted = [*needs.forced, *needs.missing, *needs.foreign]
-    builder = builders.find(operation, os.environ, builder_name) if wanted and when is not When.NEVER else None
+    builder = builders.find(operation, os.environ, builder_name) if wanted and when is not BuildPolicy.NEVER else None
     if builder is not None:
         pulled = [name for name in needs.missing if name not in own and pulled_from_registry(False, needs.images[name])]
-        wishes = Wishes(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
+        wishes = BuildFlags(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
         built = build(model, builder, [name for name in wanted if name not in pulled], cluster, stream, wishes, app)
         request.image_digests.update(built)
         return frozenset(local | set(built))
     if needs.foreign:
-        how = "deploy with --build" if when is When.NEVER else f"there is no builder here: {builders.INSTALL}"
+        how = "deploy with --build" if when is BuildPolicy.NEVER else f"there is no builder here: {builders.INSTALL}"
         image = needs.images[needs.foreign[0]]
         raise CommandFailed(operation, f"the cluster has the image {image} only from other sources than these; {how}")
-    lacking = needs.forced if when is When.ALWAYS else [name for name in wanted if name in own]
-    if when is When.NEVER:
-        for image in sorted({needs.images[name] for name in lacking}):
+    missing = needs.forced if when is BuildPolicy.ALWAYS else [name for name in wanted if name in own]
+    if when is BuildPolicy.NEVER:
+        for image in sorted({needs.images[name] for name in missing}):
             output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
-    elif lacking:
-        what = f"{', '.join(lacking)} must be built, and there is no builder here"
+    elif missing:
+        what = f"{', '.join(missing)} must be built, and there is no builder here"
         raise CommandFailed(operation, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
     return frozenset(local)
 
 
 def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
     """Adds to a plan request the images that `provide_images` would reuse, build or pull."""
-    needs = _needs(model, request, cluster, When.MISSING, "", False, lambda _: True)
+    needs = _needs(model, request, cluster, BuildPolicy.MISSING, "", False, lambda _: True)
     request.images_to_build.extend(needs.images[name] for name in (*needs.forced, *needs.missing, *needs.foreign))
 
 
@@ -110,24 +110,23 @@ def warn_of_other_options(model: Model, request: control_pb2.DeployAppRequest, c
     except CommandFailed:
         return  # the deploy itself reports the error
     images = cluster.read(f"look for the images of {source.app}").ListImages(control_pb2.ListImagesRequest()).images
-    for release in (
-        release for release in listing.releases if release.number == (source.number or listing.app.release)
-    ):
-        for name in sorted(services.keys() & set(release.services)):
-            digest = release.services[name].image_digest
-            options = {image.build.options for image in images if image.manifest_digest == digest} - {""}
-            if options and options_fingerprint(sections(model)[name]) not in options:
-                output.warn(
-                    f"{name} gets the image of {source.app}, which was built with other `args` or another `target` "
-                    "than these files have; put what differs into `environment`"
-                )
+    for release in listing.releases:
+        if release.number == (source.number or listing.app.release):
+            for name in sorted(services.keys() & set(release.services)):
+                digest = release.services[name].image_digest
+                options = {image.build.options for image in images if image.manifest_digest == digest} - {""}
+                if options and options_fingerprint(sections(model)[name]) not in options:
+                    output.warn(
+                        f"{name} gets the image of {source.app}, which was built with other `args` or another `target` "
+                        "than these files have; put what differs into `environment`"
+                    )
 
 
 def _needs(
     model: Model,
     request: control_pb2.DeployAppRequest,
     cluster: Cluster,
-    when: When,
+    when: BuildPolicy,
     named: str,
     pulls: bool,
     refresh: Callable[[str], bool],
@@ -139,14 +138,14 @@ def _needs(
     app = request.app
     needs = _Needs(built_images(model, request.app))
     operation = f"look for the images of {app.name}"
-    never = when is When.NEVER
+    never = when is BuildPolicy.NEVER
     may_build = cache(lambda: not never and builders.find(operation, os.environ, named) is not None)
-    holdings = cache(lambda: _Holdings(cluster, operation, app.name))
+    holdings = cache(lambda: _ClusterImages(cluster, operation, app.name))
     choices: dict[str, Choice] = {}
     for name, image in needs.images.items():
         section = model.data["services"][name]
         policy = str(section.get("pull_policy"))
-        if when is When.ALWAYS or (not never and policy == "build"):
+        if when is BuildPolicy.ALWAYS or (not never and policy == "build"):
             needs.forced.append(name)
             continue
         known = holdings().known(image)
@@ -167,7 +166,7 @@ def _needs(
     return needs
 
 
-class _Holdings:
+class _ClusterImages:
     """Reads the cluster's images, and the digests that an app runs."""
 
     def __init__(self, cluster: Cluster, operation: str, app: str) -> None:
@@ -182,8 +181,8 @@ class _Holdings:
             services = []
         self._services = [service for service in services if not service.removing and not service.spec.job.once]
 
-    def known(self, reference: str) -> Known:
-        names = whole_names(reference)
+    def known(self, reference: str) -> KnownImages:
+        names = full_names(reference)
         repositories = {name.rpartition(":")[0] for name in names}
         # In the order in which the cluster looks a name up: the app's own, its tenant's, the shared ones.
         usable = sorted(
@@ -199,7 +198,7 @@ class _Holdings:
             image for image in usable if image.meta.name in names or image.meta.name.partition("@")[0] in repositories
         ]
         named = next((image for image in usable if image.meta.name in names), None)
-        return Known(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
+        return KnownImages(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
 
     def _is_other_preview(self, app: str) -> bool:
         """Returns False for an app that is gone, or that the caller cannot see."""
@@ -211,12 +210,12 @@ class _Holdings:
             return False
 
 
-def _pulled(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:
+def _try_pull(cluster: Cluster, app: str, stream: TextIO, refresh: bool, image: str) -> bool:
     """Tries to pull the image, as Compose does before building, and returns whether that succeeded."""
     try:
         reply = pulling.pull(cluster, image, refresh, stream, app)
     except CommandFailed:
         print(f"No registry gives {image}: {'using its sources' if refresh else 'building it'}", file=stream)
         return False
-    print(pulling.pulled_words(reply), file=stream)
+    print(pulling.describe_pull(reply), file=stream)
     return True

@@ -19,8 +19,8 @@ from cli.boundary import without_tokens
 from cli.building.builders import Builder
 from cli.connection import Cluster
 from cli.failure import CommandFailed
-from cli.image_names import whole_names, with_tag
-from cli.printing import words
+from cli.image_names import full_names, with_tag
+from cli.printing import humanize
 from proto import control_pb2
 from proto.control_pb2 import LoadImageRequest
 from proto.objects_pb2 import ImageBuild
@@ -49,14 +49,14 @@ def build(builder: Builder, order: Order, stream: TextIO) -> str:
         command += ["--tag", order.image, *order.options]
         command += ["--load"] if builder.kind.value.endswith("buildx") else []
         command += [] if builder.is_docker else ["--iidfile", str(id_file)]
-        code = _shown([*command, order.context], order, stream)
+        code = _run_builder([*command, order.context], order, stream)
         if code != 0:
             raise CommandFailed(f"build {order.image}", f"{builder.kind.value} failed (exit code {code}); see above")
         # Without a tag, `docker save` would export every tag of the repository.
         return with_tag(order.image) if builder.is_docker else id_file.read_text().strip()
 
 
-def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
+def _run_builder(command: Sequence[str], order: Order, stream: TextIO) -> int:
     """Runs the builder and returns its exit code. Output goes to `stream`, live if that has a file descriptor."""
     try:
         target: int | None = stream.fileno()
@@ -81,7 +81,7 @@ def _shown(command: Sequence[str], order: Order, stream: TextIO) -> int:
 
 def load(builder: Builder, order: Order, built: str, described: ImageBuild, cluster: Cluster, stream: TextIO) -> str:
     """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
-    found = inspected(cluster, order.image, described.app)
+    found = inspect_image(cluster, order.image, described.app)
     if found is not None and _image_id(builder, built) == hashlib.sha256(found.config).hexdigest():
         print(f"{order.image} has not changed", file=stream)
         digest = found.image.manifest_digest
@@ -91,7 +91,7 @@ def load(builder: Builder, order: Order, built: str, described: ImageBuild, clus
         first = LoadImageRequest(name=order.image, build=described)
         first.app = described.app
         (image, *_) = image_archives.load(cluster, operation, lambda: _archive(builder, built, operation), first).images
-        print(f"Loaded {image.meta.name} ({words.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
+        print(f"Loaded {image.meta.name} ({humanize.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
         digest = image.manifest_digest
     for name in order.further_names:
         _tag(cluster, digest, name, described)
@@ -131,7 +131,7 @@ def _image_id(builder: Builder, built: str) -> str:
     return done.stdout.strip().removeprefix("sha256:")
 
 
-def inspected(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:
+def inspect_image(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:
     """Inspects an image in the cluster. Returns None if `app` has no image with this name."""
     request = control_pb2.InspectImageRequest(image=image, app=app)
     try:
@@ -144,4 +144,4 @@ def inspected(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImag
     if reply.image.app not in ("", app):
         return None
     # The name may have matched a prefix of another image's digest.
-    return reply if reply.image.meta.name in whole_names(image) else None
+    return reply if reply.image.meta.name in full_names(image) else None

@@ -30,7 +30,7 @@ class NotSupported(Exception):
 
 
 @dataclass(frozen=True)
-class Surroundings:
+class BuildReferences:
     """Holds the secrets and images that a `build` section can refer to.
 
     `secrets` maps names to ("src", file) or ("env", variable). `images` maps services to image names.
@@ -70,7 +70,7 @@ def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
         yield layout[1] if layout else value
 
 
-def options_of(builder: Builder, section: Mapping[str, Any], around: Surroundings) -> list[str]:
+def options_of(builder: Builder, section: Mapping[str, Any], around: BuildReferences) -> list[str]:
     """Returns the builder's options, without the image name and the context. Raises NotSupported."""
     options: list[str] = []
     for key, value in section.items():
@@ -96,28 +96,28 @@ def options_of(builder: Builder, section: Mapping[str, Any], around: Surrounding
     return options
 
 
-Write = Callable[[Any, Builder, Surroundings], list[str]]
+Write = Callable[[Any, Builder, BuildReferences], list[str]]
 
 
-def _each(flag: str, text: Callable[[str], str] = str) -> Write:
+def _flag_per_value(flag: str, text: Callable[[str], str] = str) -> Write:
     return lambda value, _builder, _around: [word for entry in value for word in (flag, text(str(entry)))]
 
 
 def _pairs(flag: str) -> Write:
     """Returns a writer of NAME=VALUE options. For a bare NAME, builders take the value from the environment."""
 
-    def write(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
+    def write(value: Any, _builder: Builder, _around: BuildReferences) -> list[str]:
         texts = (name if given is None else f"{name}={given}" for name, given in value.items())
         return [word for text in texts for word in (flag, text)]
 
     return write
 
 
-def _one(flag: str) -> Write:
+def _flag_with_value(flag: str) -> Write:
     return lambda value, _builder, _around: [flag, str(value)]
 
 
-def _alone(flag: str) -> Write:
+def _bare_flag(flag: str) -> Write:
     return lambda _value, _builder, _around: [flag]
 
 
@@ -125,11 +125,11 @@ def _equals(flag: str) -> Write:
     return lambda value, _builder, _around: [f"{flag}={value}"]
 
 
-def _network(value: Any, builder: Builder, _around: Surroundings) -> list[str]:
+def _network(value: Any, builder: Builder, _around: BuildReferences) -> list[str]:
     return [] if value == "default" and builder.kind in _CONTAINERS else ["--network", str(value)]
 
 
-def _ulimits(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
+def _ulimits(value: Any, _builder: Builder, _around: BuildReferences) -> list[str]:
     found = []
     for name, limit in value.items():
         text = f"{limit['soft']}:{limit['hard']}" if isinstance(limit, Mapping) else str(limit)
@@ -137,7 +137,7 @@ def _ulimits(value: Any, _builder: Builder, _around: Surroundings) -> list[str]:
     return found
 
 
-def _contexts(value: Any, builder: Builder, around: Surroundings) -> list[str]:
+def _contexts(value: Any, builder: Builder, around: BuildReferences) -> list[str]:
     found = []
     for name, context in value.items():
         text = str(context)
@@ -148,7 +148,7 @@ def _contexts(value: Any, builder: Builder, around: Surroundings) -> list[str]:
     return found
 
 
-def _secrets(value: Any, _builder: Builder, around: Surroundings) -> list[str]:
+def _secrets(value: Any, _builder: Builder, around: BuildReferences) -> list[str]:
     found = []
     for entry in value:
         source = entry["source"] if isinstance(entry, Mapping) else str(entry)
@@ -163,7 +163,7 @@ def _secrets(value: Any, _builder: Builder, around: Surroundings) -> list[str]:
 def _cache(flag: str) -> Write:
     """Returns a writer of cache options. Builders other than buildx support only registry caches."""
 
-    def write(value: Any, builder: Builder, _around: Surroundings) -> list[str]:
+    def write(value: Any, builder: Builder, _around: BuildReferences) -> list[str]:
         options = []
         for entry in map(str, value):
             settings = dict(part.partition("=")[::2] for part in entry.split(",")) if "=" in entry else {}
@@ -182,21 +182,21 @@ def _cache(flag: str) -> Write:
 _OWN = frozenset({"context", "dockerfile", "dockerfile_inline", "tags", "platforms", "pull"})
 _KEYS: dict[str, tuple[tuple[Kind, ...], Write]] = {
     "args": (_ALL, _pairs("--build-arg")),
-    "target": (_ALL, _one("--target")),
+    "target": (_ALL, _flag_with_value("--target")),
     "labels": (_ALL, _pairs("--label")),
-    "no_cache": (_ALL, _alone("--no-cache")),
+    "no_cache": (_ALL, _bare_flag("--no-cache")),
     "network": (_ALL, _network),
-    "extra_hosts": (_ALL, _each("--add-host", lambda entry: entry.replace("=", ":", 1))),
-    "shm_size": (_ALL, _one("--shm-size")),
+    "extra_hosts": (_ALL, _flag_per_value("--add-host", lambda entry: entry.replace("=", ":", 1))),
+    "shm_size": (_ALL, _flag_with_value("--shm-size")),
     "ulimits": (_ALL, _ulimits),
     "cache_from": (_ALL, _cache("--cache-from")),
     "cache_to": ((Kind.BUILDX, *_CONTAINERS), _cache("--cache-to")),
-    "ssh": ((Kind.BUILDX, *_CONTAINERS), _each("--ssh")),
+    "ssh": ((Kind.BUILDX, *_CONTAINERS), _flag_per_value("--ssh")),
     "secrets": ((Kind.BUILDX, *_CONTAINERS), _secrets),
     "additional_contexts": ((Kind.BUILDX, *_CONTAINERS), _contexts),
-    "isolation": ((Kind.DOCKER, *_CONTAINERS), _one("--isolation")),
-    "entitlements": ((Kind.BUILDX,), _each("--allow")),
+    "isolation": ((Kind.DOCKER, *_CONTAINERS), _flag_with_value("--isolation")),
+    "entitlements": ((Kind.BUILDX,), _flag_per_value("--allow")),
     "provenance": ((Kind.BUILDX,), _equals("--provenance")),
     "sbom": ((Kind.BUILDX,), _equals("--sbom")),
-    "privileged": ((), _alone("")),
+    "privileged": ((), _bare_flag("")),
 }

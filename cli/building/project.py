@@ -12,14 +12,14 @@ from cli.boundary import Forbidden
 from cli.building import images
 from cli.building.builders import Builder
 from cli.building.layer_cache import cache_options
-from cli.building.options import NotSupported, Surroundings, is_remote, local_paths, needed_services, options_of
+from cli.building.options import BuildReferences, NotSupported, is_remote, local_paths, needed_services, options_of
 from cli.building.sources import dockerfile_of, fingerprint, options_fingerprint
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster
 from cli.failure import CommandFailed
 from cli.git import commit_of
-from cli.outside_files import report_crossings
+from cli.outside_files import report_outside_reads
 from proto import control_pb2
 from proto.objects_pb2 import ImageBuild
 from proto.releases_pb2 import GitCommit
@@ -28,7 +28,7 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 
 
 @dataclass(frozen=True)
-class Wishes:
+class BuildFlags:
     """Holds the build options that come from the command line."""
 
     builder: str = ""
@@ -74,7 +74,7 @@ def build(
     services: Iterable[str],
     cluster: Cluster,
     stream: TextIO,
-    wishes: Wishes,
+    wishes: BuildFlags,
     app: str = "",
 ) -> dict[str, str]:
     """Builds the services' images, dependencies first, and loads them into the cluster.
@@ -83,8 +83,8 @@ def build(
     """
     build_sections = sections(model)
     names = {name: image_of(model, name, app) for name in model.data["services"]}
-    surroundings = Surroundings(_secrets(model), names)
-    ordered = list(dict.fromkeys(_ordered(build_sections, services)))
+    surroundings = BuildReferences(_secrets(model), names)
+    ordered = list(dict.fromkeys(_dependency_order(build_sections, services)))
     architectures = _architectures(cluster) if ordered else frozenset()
     orders: dict[str, images.Order] = {}
     fingerprints: dict[str, str] = {}  # of the build options, including those from the command line
@@ -125,7 +125,7 @@ def build(
         model.refuse(problems)
     except ComposeRefused as refused:
         raise CommandFailed("", str(refused)) from refused
-    report_crossings(cluster, f"build {app or model.name}", model.findings.boundary)
+    report_outside_reads(cluster, f"build {app or model.name}", model.findings.boundary)
     done: list[images.Order] = []
     digests: dict[str, str] = {}
     for name, order in orders.items():
@@ -141,13 +141,13 @@ def build(
     return digests
 
 
-def _ordered(
+def _dependency_order(
     found: Mapping[str, Mapping[str, Any]], services: Iterable[str], above: Collection[str] = ()
 ) -> Iterator[str]:
     """Yields each service after the services that its build depends on."""
     for name in services:
         if name in found and name not in above:
-            yield from _ordered(found, needed_services(found[name]), {*above, name})
+            yield from _dependency_order(found, needed_services(found[name]), {*above, name})
             yield name
 
 

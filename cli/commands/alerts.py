@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from proto.alerts_pb2 import (
     Alert,
     CreateSilenceRequest,
@@ -64,8 +64,8 @@ def silence(options: argparse.Namespace) -> int:
     return output.print_result(
         options,
         reply,
-        f"Silenced {_matched(reply.silence)} for {words.duration(duration_ms)}; "
-        f"this matches {words.plural(reply.alert_count, 'alert')} now.\n"
+        f"Silenced {_format_silence_scope(reply.silence)} for {humanize.duration(duration_ms)}; "
+        f"this matches {humanize.plural(reply.alert_count, 'alert')} now.\n"
         f"To end it: fairway alert unsilence {reply.silence.meta.id[:ID_CHARACTERS]}",
     )
 
@@ -78,8 +78,8 @@ def silences(options: argparse.Namespace) -> int:
         ("ID", "MATCHES", "ENDS IN", "BY", "COMMENT"),
         lambda entry: (
             entry.meta.id[:ID_CHARACTERS],
-            _matched(entry),
-            words.duration(entry.ends_unix_ms - clock.unix_ms()),
+            _format_silence_scope(entry),
+            humanize.duration(entry.ends_unix_ms - clock.unix_ms()),
             entry.created_by,
             entry.comment,
         ),
@@ -90,10 +90,10 @@ def silences(options: argparse.Namespace) -> int:
 def unsilence(options: argparse.Namespace) -> int:
     operation = f"end silence {options.silence}"
     reply = connect(options).ask(operation).RemoveSilence(RemoveSilenceRequest(silence=options.silence))
-    return output.print_result(options, reply.silence, f"Ended the silence of {_matched(reply.silence)}.")
+    return output.print_result(options, reply.silence, f"Ended the silence of {_format_silence_scope(reply.silence)}.")
 
 
-def firing(cluster: Cluster, operation: str) -> list[Alert]:
+def firing_alerts(cluster: Cluster, operation: str) -> list[Alert]:
     reply = cluster.read(operation).ListAlerts(ListAlertsRequest())
     return [alert for alert in reply.alerts if alert.state == Alert.STATE_FIRING]
 
@@ -114,9 +114,9 @@ def _owner(stored: Alert | Silence) -> str:
 
 
 def _state(alert: Alert) -> str:
-    state = words.enum(Alert.State.DESCRIPTOR, alert.state)
+    state = humanize.enum(Alert.State.DESCRIPTOR, alert.state)
     if alert.state == Alert.STATE_RESOLVED:
-        ago = words.age(alert.resolved_unix_ms, clock.unix_ms())
+        ago = humanize.age(alert.resolved_unix_ms, clock.unix_ms())
         return f"{state} {ago} ago" + (" (removed)" if alert.subject_removed else "")
     return state + (" (silenced)" if alert.silenced_by else " (explained)" if alert.explained_by else "")
 
@@ -127,7 +127,7 @@ def _severity(alert: Alert) -> str:
 
 def _row(alert: Alert, with_tenant: bool = False) -> Sequence[str]:
     subject = in_tenant(alert.subject, alert.meta.tenant if with_tenant else "")
-    since = words.age(alert.since_unix_ms, clock.unix_ms())
+    since = humanize.age(alert.since_unix_ms, clock.unix_ms())
     return alert.meta.id[:ID_CHARACTERS], alert.meta.name, subject, _state(alert), _severity(alert), since, alert.reason
 
 
@@ -136,7 +136,7 @@ def _details(alert: Alert) -> str:
         ("Alert", f"{alert.meta.name} ({alert.meta.id})"),
         ("Subject", f"{noun_of(alert.subject_kind)} {in_tenant(alert.subject, alert.meta.tenant)}"),
         ("State", f"{_state(alert)}, {_severity(alert)}"),
-        ("Since", words.timestamp(alert.since_unix_ms)),
+        ("Since", humanize.timestamp(alert.since_unix_ms)),
         ("Reason", alert.reason),
         ("Advice", alert.advice),
         ("Cause", alert.explained_by and f"alert {alert.explained_by[:ID_CHARACTERS]}"),
@@ -145,10 +145,10 @@ def _details(alert: Alert) -> str:
         ("Task", alert.task and f"{alert.task} ({alert.task_id})"),
         ("Log", f"\n{'':<10}".join(alert.log_lines)),
     )
-    return details_text(((label, harmless(text)) for label, text in rows if text), 10)
+    return details_text(((label, escape_controls(text)) for label, text in rows if text), 10)
 
 
-def _matched(silence: Silence) -> str:
+def _format_silence_scope(silence: Silence) -> str:
     subject = silence.subject or (silence.app and f"app {silence.app}")
     if subject:
         return f"{silence.alert or 'all alerts'} of {in_tenant(subject, silence.meta.tenant)}"

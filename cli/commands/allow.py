@@ -7,7 +7,7 @@ import argparse
 from cli.catalogue.permissions import LIMITED
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, permissions_pb2
 from proto.permissions_pb2 import Permission, PermissionView
 
@@ -24,7 +24,7 @@ _KINDS = {
     "address": Permission.KIND_ADDRESS,
     "export": Permission.KIND_EXPORT,
 }
-_WORDS = {kind: word for word, kind in _KINDS.items()}
+_KIND_NAMES = {kind: word for word, kind in _KINDS.items()}
 _WITH_VALUE = ("mount", "device", "capability", "log-receiver", "address")
 
 
@@ -59,10 +59,12 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def remove(options: argparse.Namespace) -> int:
-    kind, value = options.kind, options.value
+    kind = options.kind
+    value = options.value
     is_limit = kind == "limit"
     if is_limit:
-        kind, value = value, ""
+        kind = value
+        value = ""
         if kind not in LIMITED:
             raise CommandFailed("allow rm", f"write: fairway allow rm limit {' or '.join(LIMITED)}", EXIT_USAGE)
     elif kind in _WITH_VALUE and not value:
@@ -84,7 +86,7 @@ def _allow(options: argparse.Namespace, permission: Permission) -> int:
     request = control_pb2.AllowRequest(
         permission=permission, node=options.node, admins_only=getattr(options, "admins_only", False)
     )
-    reply = connect(options).ask(f"allow {_WORDS[permission.kind]}", repeatable=True).Allow(request)
+    reply = connect(options).ask(f"allow {_KIND_NAMES[permission.kind]}", repeatable=True).Allow(request)
     for warning in reply.warnings:
         output.warn(warning)
     return output.print_result(
@@ -100,7 +102,7 @@ def _permission(word: str, value: str, target: str) -> Permission:
 
 
 def _sentence(permission: Permission, node: str) -> str:
-    what = " ".join(filter(None, [_WORDS.get(permission.kind, "?"), permission.value]))
+    what = " ".join(filter(None, [_KIND_NAMES.get(permission.kind, "?"), permission.value]))
     access = ", read-only," if permission.read_only else ""
     return f"{what}{access} for {_target(permission)} on {node or 'every host'}"
 
@@ -114,10 +116,10 @@ def _target(permission: Permission) -> str:
 
 def _row(view: PermissionView) -> list[str]:
     permission = view.permission
-    word = _WORDS.get(permission.kind, "?")
+    word = _KIND_NAMES.get(permission.kind, "?")
     value = f"{permission.value} (read-only)" if permission.read_only else permission.value
     if permission.limit:
         value = "only those that are named"
     by = "its fairwayd.toml" if view.configured else permission.actor
-    since = f", {words.timestamp(permission.since_unix_ms)}" if permission.since_unix_ms else ""
+    since = f", {humanize.timestamp(permission.since_unix_ms)}" if permission.since_unix_ms else ""
     return [word, value or "-", _target(permission), view.node or "every host", f"{by}{since}"]

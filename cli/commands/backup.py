@@ -15,7 +15,7 @@ from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.system import open_flags
 from proto import control_pb2
@@ -51,7 +51,7 @@ def create(options: argparse.Namespace) -> int:
                 (envelope or file).write(reply.data)
             if envelope is not None:
                 envelope.finish()
-        contents = _verified(operation, unfinished, request.sealing_key)
+        contents = _verify_backup(operation, unfinished, request.sealing_key)
         durable.replace(unfinished, path)
     except OSError as error:
         raise CommandFailed(operation, f"{error.strerror or error}") from error
@@ -75,7 +75,7 @@ def verify(options: argparse.Namespace) -> int:
     if key:
         try:
             passphrase.unsealed(contents.header.seal, key, contents.header.cluster_id)
-            with _opened(path, key) as file:
+            with _open_backup(path, key) as file:
                 backup_file.check_author(file, contents.header, key)
         except passphrase.WrongPassphrase as error:
             raise CommandFailed(operation, f"the file is whole, but {error}") from error
@@ -100,7 +100,7 @@ def restore(options: argparse.Namespace) -> int:
         )
     if options.plan:
         return _show_plan(options, plan.plan, f"Restoring {name} would")
-    _agree(options, plan.plan, f"Restoring {name} will")
+    _confirm(options, plan.plan, f"Restoring {name} will")
     reply = _send(options, operation, first, plan_only=False)
     context = "" if options.no_context else store_context(_context_name(reply), reply)
     if options.output == "json":
@@ -131,7 +131,7 @@ def _end_rehearsal(options: argparse.Namespace) -> int:
     plan = cluster.ask(operation).EndRehearsal(control_pb2.EndRehearsalRequest(plan_only=True)).plan
     if options.plan:
         return _show_plan(options, plan, "Ending the rehearsal would")
-    _agree(options, plan, "Ending the rehearsal will")
+    _confirm(options, plan, "Ending the rehearsal will")
     reply = cluster.ask(operation).EndRehearsal(control_pb2.EndRehearsalRequest())
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -145,7 +145,7 @@ def recover(options: argparse.Namespace) -> int:
     plan = _recover(options, control_pb2.RecoverRequest(plan_only=True)).plan
     if options.plan:
         return _show_plan(options, plan, "Recovering on this host would")
-    _agree(options, plan, "Recovering on this host will")
+    _confirm(options, plan, "Recovering on this host will")
     reply = _recover(options, control_pb2.RecoverRequest(last_index=plan.last_index))
     if options.output == "json":
         output.print_json(output.plain(reply))
@@ -178,7 +178,7 @@ def _send(
 
 def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:
     yield first
-    with _opened(Path(path), first.sealing_key) as file:
+    with _open_backup(Path(path), first.sealing_key) as file:
         while data := file.read(CHUNK_BYTES):
             yield control_pb2.RestoreRequest(data=data)
 
@@ -188,10 +188,10 @@ def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_
 
 def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple[backup_file.BackupContents, bytes]:
     """Verifies a backup file and returns its contents and sealing key. The key is empty without a passphrase."""
-    with _reading(operation, path), path.open("rb") as file:
+    with _reporting_read_errors(operation, path), path.open("rb") as file:
         seal = backup_envelope.read_seal(file)
     if seal is None:
-        contents = _verified(operation, path, b"")
+        contents = _verify_backup(operation, path, b"")
         if not passphrase_file:
             return contents, b""
         header = contents.header
@@ -206,12 +206,12 @@ def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple
         raise CommandFailed(operation, "the backup is encrypted; add --passphrase-file", EXIT_USAGE)
 
     def read_start(key: bytes) -> bytes:
-        with _opened(path, key) as file:
+        with _open_backup(path, key) as file:
             return file.read(1)
 
-    with _reading(operation, path):
+    with _reporting_read_errors(operation, path):
         key = _fitting_key(operation, passphrase_file, seal, read_start)
-    return _verified(operation, path, key), key
+    return _verify_backup(operation, path, key), key
 
 
 def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
@@ -225,19 +225,19 @@ def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[
     return keys[0]
 
 
-def _verified(operation: str, path: Path, key: bytes) -> backup_file.BackupContents:
-    with _reading(operation, path), _opened(path, key) as file:
+def _verify_backup(operation: str, path: Path, key: bytes) -> backup_file.BackupContents:
+    with _reporting_read_errors(operation, path), _open_backup(path, key) as file:
         return backup_file.verify(file)
 
 
 @contextlib.contextmanager
-def _opened(path: Path, key: bytes) -> Iterator[BinaryIO]:
+def _open_backup(path: Path, key: bytes) -> Iterator[BinaryIO]:
     with path.open("rb") as file:
         yield file if backup_envelope.read_seal(file) is None else backup_envelope.decrypted(file, key)
 
 
 @contextlib.contextmanager
-def _reading(operation: str, path: Path) -> Iterator[None]:
+def _reporting_read_errors(operation: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
@@ -271,7 +271,7 @@ def _passphrase(operation: str, path: str) -> bytes:
 # ---- showing ------------------------------------------------------------------------------------
 
 
-def _print_contents(options: argparse.Namespace, path: Path, contents: backup_file.BackupContents, begin: str) -> None:
+def _print_contents(options: argparse.Namespace, path: Path, contents: backup_file.BackupContents, prefix: str) -> None:
     header = contents.header
     size_bytes = path.stat().st_size
     if options.output == "json":
@@ -288,28 +288,28 @@ def _print_contents(options: argparse.Namespace, path: Path, contents: backup_fi
             }
         )
         return
-    print(f"{begin} {path} ({words.size(size_bytes)}).")
+    print(f"{prefix} {path} ({humanize.size(size_bytes)}).")
     counts = ", ".join(f"{table.replace('_', ' ')}: {count}" for table, count in sorted(contents.counts.items()))
     rows = (
         ("Cluster", f"{header.cluster_name} ({header.cluster_id})"),
-        ("Made", f"{words.timestamp(header.created_unix_ms)} by Fairway {header.fairway_version}"),
+        ("Made", f"{humanize.timestamp(header.created_unix_ms)} by Fairway {header.fairway_version}"),
         ("Revision", str(header.revision)),
         ("Holds", counts),
     )
     print(details_text(rows, 10))
 
 
-def _show_plan(options: argparse.Namespace, plan: control_pb2.DisasterPlan, begin: str) -> int:
+def _show_plan(options: argparse.Namespace, plan: control_pb2.DisasterPlan, prefix: str) -> int:
     if options.output == "json":
         output.print_json(output.plain(plan))
     else:
-        _print_plan(plan, begin, sys.stdout)
+        _print_plan(plan, prefix, sys.stdout)
         _print_next(plan)
     return EXIT_OK
 
 
-def _print_plan(plan: control_pb2.DisasterPlan, begin: str, stream: TextIO) -> None:
-    for title, sentences in ((f"{begin} keep:", plan.kept), (f"{begin} lose:", plan.lost)):
+def _print_plan(plan: control_pb2.DisasterPlan, prefix: str, stream: TextIO) -> None:
+    for title, sentences in ((f"{prefix} keep:", plan.kept), (f"{prefix} lose:", plan.lost)):
         print(title, file=stream)
         for sentence in sentences:
             print(f"  - {sentence}", file=stream)
@@ -321,10 +321,10 @@ def _print_next(plan: control_pb2.DisasterPlan) -> None:
         print("\n".join(f"  - {sentence}" for sentence in plan.next))
 
 
-def _agree(options: argparse.Namespace, plan: control_pb2.DisasterPlan, begin: str) -> None:
+def _confirm(options: argparse.Namespace, plan: control_pb2.DisasterPlan, prefix: str) -> None:
     if options.yes:
         return
-    _print_plan(plan, begin, sys.stderr)
+    _print_plan(plan, prefix, sys.stderr)
     if not sys.stdin.isatty():
         raise CommandFailed(
             "", "cannot ask for confirmation without a terminal; check the result of --plan, then add --yes", EXIT_USAGE

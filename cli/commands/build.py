@@ -11,7 +11,7 @@ from cli.compose.model import ALL_PROFILES, Choices
 from cli.compose_files import is_file_name, read_model
 from cli.connection import connect
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import words
+from cli.printing import humanize
 
 
 def build(options: argparse.Namespace) -> int:
@@ -29,11 +29,11 @@ def build(options: argparse.Namespace) -> int:
     builder = builders.find(operation, os.environ, options.builder)
     if builder is None:
         raise CommandFailed(operation, f"no builder works here: {builders.INSTALL}")
-    build_options = project.Wishes(options.builder, options.no_cache, options.pull, options.build_arg)
+    build_options = project.BuildFlags(options.builder, options.no_cache, options.pull, options.build_arg)
     stream = sys.stderr if options.quiet else sys.stdout
     built = project.build(model, builder, services or sections, connect(options), stream, build_options)
     if options.quiet:
         print("\n".join(sorted(built)))
     else:
-        print(f"Built {words.plural(len(built), 'image')}")
+        print(f"Built {humanize.plural(len(built), 'image')}")
     return EXIT_OK

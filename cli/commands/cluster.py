@@ -7,7 +7,7 @@ import os
 import sys
 
 from cli import contexts
-from cli.commands.alerts import firing, print_firing
+from cli.commands.alerts import firing_alerts, print_firing
 from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
@@ -15,9 +15,9 @@ from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
 from cli.connection import Cluster, connect, connect_local
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.printing.regions import print_peers
 from cli.problems import problems_if_known, summaries
 from cli.progress.waiting import waiting
@@ -235,9 +235,10 @@ def status(options: argparse.Namespace) -> int:
 
 def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
     """Prints the problems whose alert does not fire: they are new, planned or ignored."""
-    known, shown = problems_if_known(cluster), {(each.subject_id, each.meta.name) for each in alerts}
+    known = problems_if_known(cluster)
+    shown = {(alert.subject_id, alert.meta.name) for alert in alerts}
     if known is not None and (
-        lines := summaries(each for each in known.problems if (each.subject_id, each.name) not in shown)
+        lines := summaries(problem for problem in known.problems if (problem.subject_id, problem.name) not in shown)
     ):
         print("\nProblems without an alert; `fairway why` explains them:", *lines, sep="\n  ")
 
@@ -246,7 +247,7 @@ def read_status(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[con
     operation = "show the status"
     reply = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     nodes = all_nodes(cluster, operation)
-    return reply, nodes, firing(cluster, operation) if reply.cluster.feature_level >= MONITORING_LEVEL else []
+    return reply, nodes, firing_alerts(cluster, operation) if reply.cluster.feature_level >= MONITORING_LEVEL else []
 
 
 def plain_status(
@@ -259,7 +260,7 @@ def plain_status(
         **output.plain(reply),
         "nodes": [output.plain(view) for view in nodes],
         "host": output.plain(host) if host else None,
-        "alerts": [output.plain(each) for each in alerts],
+        "alerts": [output.plain(alert) for alert in alerts],
     }
 
 
@@ -287,7 +288,7 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
     if options.output == "json":
         output.print_json({"cluster": None, "host": output.plain(host)})
     else:
-        print(harmless(host.message) or f"This host belongs to no cluster ({host.phase}).")
+        print(escape_controls(host.message) or f"This host belongs to no cluster ({host.phase}).")
         if not (host.auto_join or host.identity_lost):
             print("Create one with 'fairway init', or join one with 'fairway join'.")
     return EXIT_OK
@@ -296,8 +297,8 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
 def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     names = {node.meta.id: node.meta.name for node in reply.nodes}
     down = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
-    total = words.plural(len(reply.nodes), "host")
-    voters = ", ".join(sorted(names.get(each, each) for each in reply.voters))
+    total = humanize.plural(len(reply.nodes), "host")
+    voters = ", ".join(sorted(names.get(node_id, node_id) for node_id in reply.voters))
     awaited = [
         node.meta.name
         for node in reply.nodes
@@ -312,7 +313,7 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
         ("Revision", str(reply.revision)),
         ("Addresses", _addresses(reply.cluster.network)),
         ("Encryption", _encryption(reply.cluster)),
-        ("Apps", f"{reply.app_count} with {words.plural(reply.service_count, 'service')}"),
+        ("Apps", f"{reply.app_count} with {humanize.plural(reply.service_count, 'service')}"),
         ("Tasks", f"{reply.task_running_count} running, {reply.task_wanted_count} wanted"),
     ]
     if reply.cluster.rehearsal:
@@ -359,7 +360,7 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
     parts = [host.node_name, host.raft_role if host.raft_role not in ("", "none") else "worker"]
     if not host.quorum and host.raft_role not in ("", "none"):
         parts.append("WITHOUT A MAJORITY")
-    parts.append(f"up {words.duration(host.uptime_ms)}")
+    parts.append(f"up {humanize.duration(host.uptime_ms)}")
     if host.message:
         parts.append(host.message)
     print(f"{'This host:':<12}{', '.join(parts)}", flush=True)
@@ -367,7 +368,7 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
 
 def _print_outage(outage: control_pb2.Outage) -> None:
     rows = [("Running", ", ".join(outage.running_tasks) or "nothing")]
-    rows += [("Waiting", f"{each.name}: {harmless(each.reason)}") for each in outage.waiting_tasks]
+    rows += [("Waiting", f"{task.name}: {escape_controls(task.reason)}") for task in outage.waiting_tasks]
     if count := outage.needed_voter_count:
         some = f"{count} of " if count < len(outage.silent_voters) else ""
         rows.append(("To start", f"{some}{', '.join(outage.silent_voters)}, so that a majority of the voters answers"))

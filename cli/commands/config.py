@@ -40,14 +40,16 @@ def config(options: argparse.Namespace) -> int:
         if choices.checks and not choices.keeps_variables:
             _validate(model)
         return EXIT_OK
-    form, target = options.format, options.output
+    form = options.format
+    target = options.output
     if target in FORMATS:
-        form, target = target, ""
+        form = target
+        target = ""
     wanted = next((name for name in _LISTS if getattr(options, name)), "")
     if wanted:
         text = "".join(f"{line}\n" for line in _LISTS[wanted](model))
     elif options.explain:
-        text = _explained(model, form)
+        text = _format_explanations(model, form)
     elif options.variables:
         text = _variables(model, form)
     elif options.hash:
@@ -132,13 +134,21 @@ def _variables(model: Model, form: str) -> str:
     return "\n".join(table(headings, rows)) + "\n"
 
 
-def _explained(model: Model, form: str) -> str:
-    from cli.compose.explaining import explained
+def _format_explanations(model: Model, form: str) -> str:
+    from cli.compose.explaining import explain_keys
     from cli.printing.output import table
 
-    found = explained(model)
+    found = explain_keys(model)
     if form == "json":
-        lines = [{"file": e.place.file, "line": e.place.line, "key": e.key, "meaning": e.meaning} for e in found]
+        lines = [
+            {
+                "file": explanation.place.file,
+                "line": explanation.place.line,
+                "key": explanation.key,
+                "meaning": explanation.meaning,
+            }
+            for explanation in found
+        ]
         return json.dumps(lines, indent=2, ensure_ascii=False) + "\n"
     rows = [(f"{variable.place.file}:{variable.place.line}", variable.key, variable.meaning) for variable in found]
     return "\n".join(table(("LINE", "KEY", "ON A CLUSTER"), rows)) + "\n"

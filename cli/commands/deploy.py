@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TextIO
 
-from cli.building.deploying import When, built_images, plan_images, provide_images, warn_of_other_options
+from cli.building.deploying import BuildPolicy, built_images, plan_images, provide_images, warn_of_other_options
 from cli.compose.project import Project
 from cli.compose_files import NoFile, is_file_name, read_project
 from cli.connection import Cluster, connect, require_levels
@@ -21,11 +21,11 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.git import commit_of
 from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
 from cli.origin import origin_of
-from cli.outside_files import report_crossings
-from cli.ownership import confirm_take_over, from_elsewhere, removed
-from cli.printing import output, words
+from cli.outside_files import report_outside_reads
+from cli.ownership import confirm_take_over, from_elsewhere, removed_services
+from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from cli.targets import release_number
@@ -78,7 +78,7 @@ def deploy(options: argparse.Namespace) -> int:
     if as_json:
         output.print_json(output.plain(reply))
     else:
-        lines = [*removed(reply.plan), *_release_lines(request.app, reply)]
+        lines = [*removed_services(reply.plan), *_release_lines(request.app, reply)]
         print("\n".join([f"Deploying {name}: {counts(reply.plan)}", *lines]))
     warnings.show(reply.plan)
     if options.detach:
@@ -131,7 +131,7 @@ def _announce(
 
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
-    expires = f"; it expires with its volumes at {words.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
+    expires = f"; it expires with its volumes at {humanize.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
     starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not volume.external for volume in spec.volumes.values())
     is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
     return [f"Release {app.release}{expires}", *is_new] if app.release else is_new
@@ -156,7 +156,7 @@ def prepare_images(
         planned.images_to_build.extend(built_images(project.model, request.app).values())
         ask_for_plan(cluster, f"deploy {name}", project, planned)
     built = provide_images(
-        project.model, request, cluster, stream, When(options.build), options.builder, options.pull == "always"
+        project.model, request, cluster, stream, BuildPolicy(options.build), options.builder, options.pull == "always"
     )
     services = request.app.services.values()
     pull_for(cluster, services, stream, policy=options.pull, leave_missing=leave_missing, built=built, app=name)
@@ -186,12 +186,12 @@ def ask_for_plan(
 
 def following_of(
     request: control_pb2.DeployAppRequest, reply: control_pb2.DeployAppReply, settle_ms: int | None
-) -> Following:
+) -> FollowedRollout:
     name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
     # The release's verdict may not answer a caller that deploys only some services or sets its own settle time.
     uses_verdict = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
-    return Following(
+    return FollowedRollout(
         f"deploy {name}",
         control_pb2.ListTasksRequest(app=name, all=True),
         reply.revision,
@@ -296,7 +296,7 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
     request.force_recreate = getattr(options, "force_recreate", False)
     request.renew_anonymous_volumes = getattr(options, "renew_anon_volumes", False)
     if options.from_release is not None:
-        if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == When.ALWAYS.value:
+        if getattr(options, "pull", "") == "always" or getattr(options, "build", "") == BuildPolicy.ALWAYS.value:
             message = "it takes the images as they are, so it cannot be combined with --build or --pull always"
             raise CommandFailed("--from-release", message, EXIT_USAGE)
         app, colon, number = options.from_release.partition(":")
@@ -311,7 +311,7 @@ def ship_files(
 ) -> None:
     """Prepares the mounts of the project's own files, and prints how each one is handled."""
     boundary = project.model.findings.boundary
-    report_crossings(cluster, operation, boundary)
+    report_outside_reads(cluster, operation, boundary)
     lines, warnings = ship(cluster, operation, app, project.mounts, project.folder, boundary, plan_only=plan_only)
     for line in lines:
         print(line, file=stream)
@@ -349,14 +349,14 @@ def _change_lines(reply: control_pb2.PlanAppReply, colour: bool, *, with_values:
 
 def _extent(change: control_pb2.ServiceChange) -> str:
     if change.action == control_pb2.ServiceChange.CREATE:
-        return f": {words.plural(change.replicas_after, 'task')}"
+        return f": {humanize.plural(change.replicas_after, 'task')}"
     if change.action == control_pb2.ServiceChange.REMOVE:
-        return f": {words.plural(change.replicas_before, 'task')} stopped"
+        return f": {humanize.plural(change.replicas_before, 'task')} stopped"
     parts = []
     if change.replicas_before != change.replicas_after:
-        parts.append(f"{change.replicas_before} -> {words.plural(change.replicas_after, 'task')}")
+        parts.append(f"{change.replicas_before} -> {humanize.plural(change.replicas_after, 'task')}")
     if change.tasks_replaced:
-        parts.append(f"{words.plural(change.tasks_replaced, 'task')} replaced")
+        parts.append(f"{humanize.plural(change.tasks_replaced, 'task')} replaced")
     return f": {', '.join(parts)}" if parts else ""
 
 

@@ -11,7 +11,7 @@ from cli import contexts
 from cli.connection import Cluster, connect, connect_local
 from cli.credentials import expiry
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import resolve
 from proto import control_pb2, doctor_pb2
 
@@ -120,7 +120,7 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
         if everything or notes or finding.level != doctor_pb2.FINDING_LEVEL_INFO or _is_always_shown(finding)
     ]
     alike: Counter[tuple[int, str]] = Counter()
-    for finding, places in _grouped(shown):
+    for finding, places in _group_findings(shown):
         alike[finding.level, finding.check] += 1
         if alike[finding.level, finding.check] > ALIKE_MAX and not everything:
             continue
@@ -134,11 +134,13 @@ def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool
     if everything:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
-    answered = f"{words.plural(len(reply.hosts_answered), 'host')} answered"
+    answered = f"{humanize.plural(len(reply.hosts_answered), 'host')} answered"
     levels = Counter(level for level, _ in alike.elements())  # an identical finding on several hosts counts once
     broken = levels[doctor_pb2.FINDING_LEVEL_ERROR]
     warnings = levels[doctor_pb2.FINDING_LEVEL_WARNING]
-    summary = "All is well" if not broken and not warnings else f"{broken} broken, {words.plural(warnings, 'warning')}"
+    summary = (
+        "All is well" if not broken and not warnings else f"{broken} broken, {humanize.plural(warnings, 'warning')}"
+    )
     names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
     print(f"{summary}: {answered}{', silent: ' + names if silent else ''}.")
     if reply.hosts_left_out:
@@ -149,7 +151,7 @@ def _is_always_shown(finding: doctor_pb2.Finding) -> bool:
     return finding.always_shown or finding.check == SECURITY
 
 
-def _grouped(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:
+def _group_findings(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:
     """Merges identical findings, and returns each with the names of the first few places that reported it."""
     places: dict[tuple[int, str, str, str], list[str]] = {}
     first: dict[tuple[int, str, str, str], doctor_pb2.Finding] = {}

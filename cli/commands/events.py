@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
-from cli.printing.plain_text import harmless
+from cli.printing import humanize, output
+from cli.printing.plain_text import escape_controls
 from cli.progress.streams import follow
 from proto import control_pb2, objects_pb2
 
@@ -47,7 +47,8 @@ def events(options: argparse.Namespace) -> int:
             continue
         key = event.SerializeToString(deterministic=True)
         if event.revision > last_revision:
-            last_revision, request.since_unix_ms = event.revision, max(1, event.unix_ms)
+            last_revision = event.revision
+            request.since_unix_ms = max(1, event.unix_ms)
             overlap.clear()
         elif key in overlap:
             continue
@@ -63,6 +64,6 @@ def render(event: objects_pb2.Event, colour: bool) -> str:
     """Formats an event, such as "2026-01-31T12:00:00.000+0000  task web.1 failed: exit status 3"."""
     what = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
     what += f" by {event.actor}" if event.actor else ""
-    text = f"{words.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
-    text = harmless(text).replace("\n", "\\n")  # a newline would let a message forge another event
+    text = f"{humanize.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
+    text = escape_controls(text).replace("\n", "\\n")  # a newline would let a message forge another event
     return output.paint(text, "yellow", colour) if event.warning else text

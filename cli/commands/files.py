@@ -10,15 +10,16 @@ from pathlib import Path
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.live import Live
-from cli.progress.rollouts import Following
+from cli.progress.rollouts import FollowedRollout
 from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 
-_SECRET, _CONFIG = objects_pb2.FILE_KIND_SECRET, objects_pb2.FILE_KIND_CONFIG
-_WORDS = {_SECRET: "secret", _CONFIG: "config"}
-_KINDS = {word: kind for kind, word in _WORDS.items()}
+_SECRET = objects_pb2.FILE_KIND_SECRET
+_CONFIG = objects_pb2.FILE_KIND_CONFIG
+_KIND_NAMES = {_SECRET: "secret", _CONFIG: "config"}
+_KINDS = {word: kind for kind, word in _KIND_NAMES.items()}
 
 
 def rotate_secret(options: argparse.Namespace) -> int:
@@ -46,7 +47,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
         by_app.setdefault(app, set()).add(service)
     for app, names in by_app.items():
         tasks = control_pb2.ListTasksRequest(app=app, all=True)
-        following = Following(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
+        following = FollowedRollout(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
         live = Live(sys.stderr if options.output == "json" else sys.stdout)
         if (code := following.follow(cluster, timeout_ms, live, f"Updated {app}")) != EXIT_OK:
             return code
@@ -55,7 +56,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
 
 def create(options: argparse.Namespace) -> int:
     kind = _KINDS[options.command_words[0]]
-    operation = f"create the {_WORDS[kind]} {options.name}"
+    operation = f"create the {_KIND_NAMES[kind]} {options.name}"
     labels = {}
     for text in options.label:
         name, equals, value = text.partition("=")
@@ -101,7 +102,7 @@ def ls(options: argparse.Namespace) -> int:
             f"{view.file.size_bytes} B",
             view.file.app or "-",
             ", ".join(view.services) or "-",
-            words.age(view.file.meta.created_unix_ms, now),
+            humanize.age(view.file.meta.created_unix_ms, now),
         ),
         lambda view: view.file.meta.tenant,
     )
@@ -114,7 +115,7 @@ def inspect(options: argparse.Namespace) -> int:
         output.print_items(views)
         return EXIT_OK
     file = views[0].file
-    print(f"{_WORDS[kind].capitalize()}: {_full_name(file)}")
+    print(f"{_KIND_NAMES[kind].capitalize()}: {_full_name(file)}")
     if file.app:
         print(f"App:    {file.app}, whose file defines it")
     for name, value in sorted(file.meta.labels.items()):
@@ -128,7 +129,7 @@ def inspect(options: argparse.Namespace) -> int:
                 str(view.file.version),
                 f"{view.file.size_bytes} B",
                 ", ".join(view.services) or "-",
-                words.age(view.file.meta.created_unix_ms, now),
+                humanize.age(view.file.meta.created_unix_ms, now),
             )
             for view in views
         ],
@@ -141,7 +142,9 @@ def inspect(options: argparse.Namespace) -> int:
 def _list(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType, name: str) -> list[control_pb2.FileView]:
     request = control_pb2.ListFilesRequest(kind=kind, name=name)
     reply = (
-        connect(options).read(f"show the {_WORDS[kind]} {name}" if name else f"list {_WORDS[kind]}s").ListFiles(request)
+        connect(options)
+        .read(f"show the {_KIND_NAMES[kind]} {name}" if name else f"list {_KIND_NAMES[kind]}s")
+        .ListFiles(request)
     )
     return list(reply.files)
 
@@ -152,7 +155,7 @@ def remove(options: argparse.Namespace) -> int:
     removed = []
     for name in options.names:
         request = control_pb2.RemoveFileRequest(kind=kind, name=name)
-        reply = cluster.ask(f"remove the {_WORDS[kind]} {name}").RemoveFile(request)
+        reply = cluster.ask(f"remove the {_KIND_NAMES[kind]} {name}").RemoveFile(request)
         removed.append(reply.file)
         if options.output != "json":
             print(f"{name} removed")

@@ -12,11 +12,11 @@ from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.targets import resolve
 from proto import control_pb2
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 
 CLUSTER = "cluster"
-KINDS = tuple(kind for kind in WORDS if kind != CLUSTER)
-_KIND_OF = {row.noun: row.word for row in WORDS.values()}
+KINDS = tuple(kind for kind in STORED_BY_NAME if kind != CLUSTER)
+_KIND_OF = {row.noun: row.word for row in STORED_BY_NAME.values()}
 
 
 def inspect(options: argparse.Namespace) -> int:
@@ -30,8 +30,8 @@ def inspect(options: argparse.Namespace) -> int:
     if kind in KINDS and names:
         return print_found([fetch(cluster, kind, name) for name in names], options.output)
     if kind in KINDS:
-        raise CommandFailed(f"inspect {kind}", f"name one; `{WORDS[kind].ls}` lists them", EXIT_USAGE)
-    return print_found([_whatever(cluster, name) for name in (kind, *names)], options.output)
+        raise CommandFailed(f"inspect {kind}", f"name one; `{STORED_BY_NAME[kind].ls}` lists them", EXIT_USAGE)
+    return print_found([_inspect_any_kind(cluster, name) for name in (kind, *names)], options.output)
 
 
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
@@ -45,7 +45,7 @@ def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
     return cluster.read(operation).Inspect(control_pb2.InspectRequest(kind=kind, name=name))
 
 
-def _whatever(cluster: Cluster, name: str) -> control_pb2.InspectReply:
+def _inspect_any_kind(cluster: Cluster, name: str) -> control_pb2.InspectReply:
     """Tries each kind in turn and returns the first match for the name, as `docker inspect` does."""
     for kind in KINDS:
         try:

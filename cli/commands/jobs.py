@@ -115,7 +115,8 @@ def run(options: argparse.Namespace) -> int:
         service = reply.service.meta.name
         revision = reply.revision
     else:
-        app, service = f"{APP_PREFIX}{secrets.token_hex(4)}", IMAGE_SERVICE
+        app = f"{APP_PREFIX}{secrets.token_hex(4)}"
+        service = IMAGE_SERVICE
         options.about = "image/"
         revision = _run_image(cluster, operation, app, request)
     if options.detach:
@@ -132,7 +133,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _entrypoint(text: str | None) -> objects_pb2.StringList | None:
     try:
-        return None if text is None else objects_pb2.StringList(values=values.words(text))
+        return None if text is None else objects_pb2.StringList(values=values.split_command(text))
     except ValueError as error:
         raise CommandFailed("--entrypoint", str(error), EXIT_USAGE) from None
 

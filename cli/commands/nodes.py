@@ -6,14 +6,14 @@ import argparse
 import time
 from collections.abc import Sequence
 
-from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, counted, pages, wants_summary
+from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, format_counts, pages, wants_summary
 from cli.commands.path_changes import confirm_path_change
 from cli.commands.ssh_context import forgetting_host
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import devices as device_lines
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import print_details
 from cli.problems import problems_if_known
 from proto import control_pb2, objects_pb2
@@ -54,9 +54,9 @@ def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
 
 def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
     """Prints the number of hosts in each state, then a table of the voters and the hosts that need attention."""
-    states = counted(state_words(view.node).replace(", ", " and ") for view in nodes)
-    print(f"{words.plural(len(nodes), 'host')}: {states}\n")
-    notable = [view for view in nodes if view.node.voter or state_words(view.node) != "ready" or _message(view.node)]
+    states = format_counts(format_state(view.node).replace(", ", " and ") for view in nodes)
+    print(f"{humanize.plural(len(nodes), 'host')}: {states}\n")
+    notable = [view for view in nodes if view.node.voter or format_state(view.node) != "ready" or _message(view.node)]
     notable.sort(key=lambda view: not view.node.voter)
     print_nodes(notable[:SUMMARY_ROWS_MAX], wide=False)
     more = f"{len(notable) - SUMMARY_ROWS_MAX} more hosts need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
@@ -74,13 +74,13 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
         description = view.node.description
         row = [
             node.meta.name,
-            state_words(node),
-            role_words(view),
+            format_state(node),
+            format_role(view),
             str(view.task_count),
             f"{node.address} ({public_place(node)})" if node.public_address not in ("", node.address) else node.address,
-            f"{words.cores(view.cpu_reserved_millis)}/{words.cores(description.cpu_millis)}",
-            f"{words.size(view.memory_reserved_bytes)}/{words.size(description.memory_bytes)}",
-            words.age(node.meta.created_unix_ms, now),
+            f"{humanize.cores(view.cpu_reserved_millis)}/{humanize.cores(description.cpu_millis)}",
+            f"{humanize.size(view.memory_reserved_bytes)}/{humanize.size(description.memory_bytes)}",
+            humanize.age(node.meta.created_unix_ms, now),
             _message(node),
         ]
         if wide:
@@ -108,15 +108,15 @@ def _troubles(node: objects_pb2.Node) -> str:
     )
 
 
-def state_words(node: objects_pb2.Node) -> str:
+def format_state(node: objects_pb2.Node) -> str:
     """Formats a node's state, such as "ready", "down", "ready, cordoned" or "new, draining"."""
-    state = words.enum(objects_pb2.NodeState.DESCRIPTOR, node.state) or "new"
+    state = humanize.enum(objects_pb2.NodeState.DESCRIPTOR, node.state) or "new"
     if node.availability in (objects_pb2.AVAILABILITY_CORDONED, objects_pb2.AVAILABILITY_DRAINING):
-        state += ", " + words.enum(objects_pb2.Availability.DESCRIPTOR, node.availability)
+        state += ", " + humanize.enum(objects_pb2.Availability.DESCRIPTOR, node.availability)
     return state
 
 
-def role_words(view: control_pb2.NodeView) -> str:
+def format_role(view: control_pb2.NodeView) -> str:
     if view.leader:
         return "leader"
     if view.node.voter:
@@ -138,36 +138,36 @@ def show(options: argparse.Namespace) -> int:
     runtimes = ", ".join(description.runtimes) or "runc"
     containerd = f"containerd {description.containerd_version} with {runtimes}"
     software = f"fairway {description.fairway_version} ({level}), {containerd}"
-    removal = f"automatic after {words.duration(node.remove_after_ms)} down, unless it holds a volume's data"
+    removal = f"automatic after {humanize.duration(node.remove_after_ms)} down, unless it holds a volume's data"
     rows = [
         ("Host", node.meta.name),
         ("Id", node.meta.id),
-        ("State", f"{state_words(node)}, for {words.age(node.state_since_unix_ms, now)}"),
+        ("State", f"{format_state(node)}, for {humanize.age(node.state_since_unix_ms, now)}"),
         ("Message", node.state_message),
         *(
             (
                 "Cordon",
-                f"by {cordon.owner}, for {words.age(cordon.since_unix_ms, now)}: {cordon.reason}".removesuffix(": "),
+                f"by {cordon.owner}, for {humanize.age(cordon.since_unix_ms, now)}: {cordon.reason}".removesuffix(": "),
             )
             for cordon in node.cordons
         ),
         ("Lacks", "; ".join(description.missing_features)),
         ("Reserved", f"for tenant {', '.join(node.reserved_for)}" if node.reserved_for else ""),
-        ("Role", role_words(view)),
+        ("Role", format_role(view)),
         ("Removal", removal if node.remove_after_ms else ""),
         ("Address", f"{node.address} (API port {node.api_port})"),
         ("Public", public_place(node)),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
-        ("CPU", _used(words.cores(view.cpu_reserved_millis), words.cores(description.cpu_millis))),
-        ("Memory", _used(words.size(view.memory_reserved_bytes), words.size(description.memory_bytes))),
+        ("CPU", _used(humanize.cores(view.cpu_reserved_millis), humanize.cores(description.cpu_millis))),
+        ("Memory", _used(humanize.size(view.memory_reserved_bytes), humanize.size(description.memory_bytes))),
         ("System", f"{system}, cgroup {description.cgroup_version}"),
         ("Software", software),
         ("Last stop", _last_stop(node.life)),
         ("Labels", ", ".join(f"{key}={value}" for key, value in sorted(node.meta.labels.items()))),
-        ("Certificate", f"good until {words.timestamp(node.certificate_expires_unix_ms)}"),
-        ("Last heard", f"{words.duration(view.last_heard_ms)} ago"),
+        ("Certificate", f"good until {humanize.timestamp(node.certificate_expires_unix_ms)}"),
+        ("Last heard", f"{humanize.duration(view.last_heard_ms)} ago"),
         *(
-            ("Condition", f"{condition.kind}: {condition.message}, for {words.age(condition.since_unix_ms, now)}")
+            ("Condition", f"{condition.kind}: {condition.message}, for {humanize.age(condition.since_unix_ms, now)}")
             for condition in node.conditions
         ),
     ]

@@ -12,7 +12,7 @@ from cli.compose.problems import ComposeRefused
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.targets import resolve_all
 from cli.transport.call_errors import refused_key
@@ -150,7 +150,7 @@ def _show(view: control_pb2.PolicyView) -> None:
         ("Tenant", policy.meta.tenant),
         ("Selects", f"{_selector(policy.selects)}: {', '.join(view.selected) or 'nothing that is there now'}"),
         ("Mode", "dry run: counts and tells what it would deny" if policy.dry_run else "enforced"),
-        ("Counted", f"{words.plural(view.packets, 'connection')} {denied}, {view.bytes} bytes"),
+        ("Counted", f"{humanize.plural(view.packets, 'connection')} {denied}, {view.bytes} bytes"),
     ]
     print(details_text(rows, 9))
     for direction, word in (("ingress", "from"), ("egress", "to")):
@@ -160,14 +160,14 @@ def _show(view: control_pb2.PolicyView) -> None:
         print(f"\n{direction.capitalize()}{'' if rules else ': nothing is allowed'}")
         for number, rule in enumerate(rules, start=1):
             peers = "; ".join(_peer(peer) for peer in rule.peers) or "everyone"
-            ports = ", ".join(_port_words(port) for port in rule.ports) or "every port"
+            ports = ", ".join(_format_port(port) for port in rule.ports) or "every port"
             print(f"  {number}. {word} {peers}: {ports}")
     if view.denials:
         now = time.time_ns() // 1_000_000
         print("\nLast " + denied)
         for denial in list(view.denials)[-DENIALS_SHOWN_MAX:]:
             port = f" {denial.protocol}/{denial.port}" if denial.port else f" {denial.protocol}"
-            print(f"  {words.age(denial.unix_ms, now)} ago: {denial.source} to {denial.target}{port}")
+            print(f"  {humanize.age(denial.unix_ms, now)} ago: {denial.source} to {denial.target}{port}")
     print()
 
 
@@ -175,7 +175,7 @@ def _rule_count(policy: objects_pb2.Policy, direction: str) -> str:
     if not policy.HasField(direction):  # type: ignore[arg-type]
         return "-"
     count = len(getattr(policy, direction).rules)
-    return words.plural(count, "rule") if count else "nothing"
+    return humanize.plural(count, "rule") if count else "nothing"
 
 
 def _peer(peer: objects_pb2.PolicyPeer) -> str:
@@ -194,7 +194,7 @@ def _selector(selector: objects_pb2.PolicySelector) -> str:
     return tenant + name + (f" with {labels}" if labels else "")
 
 
-def _port_words(port: objects_pb2.PolicyPort) -> str:
+def _format_port(port: objects_pb2.PolicyPort) -> str:
     if not port.first:
         return port.protocol
     return f"{port.protocol}/{port.first}" + (f"-{port.last}" if port.last not in (0, port.first) else "")

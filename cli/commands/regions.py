@@ -12,7 +12,7 @@ from cli.connection import Cluster, connect
 from cli.credentials.exchange import api_place, parse_address
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.regions import list_regions, region_names
 from proto import regions_api_pb2 as api
@@ -33,7 +33,7 @@ def invite(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
-        until = words.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
+        until = humanize.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
         note = f"This region is {reply.name}. The other one will be {_rights(request.terms)} here."
         print(f"{note} Run this in it; it works once, until {until}.", file=sys.stderr)
     return output.print_result(options, reply, reply.token if options.quiet else f"fairway region join {reply.token}")
@@ -50,7 +50,7 @@ def join(options: argparse.Namespace) -> int:
     reply = cluster.ask(_JOIN).JoinRegion(request)
     _warn(reply.warnings)
     text = f"Paired {reply.own_name} with {reply.region.meta.name}, which is {_rights(request.terms)} here."
-    return output.print_result(options, _plain(reply.region), text)
+    return output.print_result(options, _to_json(reply.region), text)
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -60,7 +60,7 @@ def ls(options: argparse.Namespace) -> int:
         for name in region_names(reply):
             print(name)
     elif options.output == "json":
-        output.print_json([*own, *(_plain(region, reply) for region in reply.regions)])
+        output.print_json([*own, *(_to_json(region, reply) for region in reply.regions)])
     else:
         rows = [(reply.name, "local", "-", "-", "-", "")] * len(own) + [_row(region, reply) for region in reply.regions]
         output.print_table(("NAME", "STATE", "SINCE", "ROUND TRIP", "ACCESS HERE", "PROBLEM"), rows)
@@ -87,7 +87,7 @@ def show(options: argparse.Namespace) -> int:
         "Ingress": ", ".join(region.report.ingress_addresses),
     }
     text = details_text((row for row in facts.items() if row[1] not in ("", "-")), 13)
-    return output.print_result(options, _plain(region, reply), text)
+    return output.print_result(options, _to_json(region, reply), text)
 
 
 def update(options: argparse.Namespace) -> int:
@@ -96,7 +96,7 @@ def update(options: argparse.Namespace) -> int:
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
     region = _admin(options).ask(operation, repeatable=True).UpdateRegion(request).region
     places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
-    return output.print_result(options, _plain(region), f"Region {options.name} is tried at {places}.")
+    return output.print_result(options, _to_json(region), f"Region {options.name} is tried at {places}.")
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -105,7 +105,7 @@ def remove(options: argparse.Namespace) -> int:
     text = f"Removed region {options.name}."
     if reply.region.state != Region.STATE_REFUSING:
         text += f" Also run this there: fairway region rm {reply.own_name}"
-    return output.print_result(options, _plain(reply.region), text)
+    return output.print_result(options, _to_json(reply.region), text)
 
 
 def _admin(options: argparse.Namespace) -> Cluster:
@@ -151,16 +151,16 @@ def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, s
     name = region.meta.name
     return (
         name,
-        words.enum(Region.State.DESCRIPTOR, region.state),
-        words.age(region.state_since_unix_ms, listed.now_unix_ms),
+        humanize.enum(Region.State.DESCRIPTOR, region.state),
+        humanize.age(region.state_since_unix_ms, listed.now_unix_ms),
         f"{region.round_trip_ms} ms" if region.round_trip_ms else "-",
         grants_text(listed.grants[name].grants) if name in listed.grants else "-",
         region.problem or region.gateway_problem,
     )
 
 
-def _plain(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
+def _to_json(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
     name = region.meta.name
     grants = output.plain(listed.grants[name]) if listed is not None and name in listed.grants else {}
-    state = words.enum(Region.State.DESCRIPTOR, region.state)
+    state = humanize.enum(Region.State.DESCRIPTOR, region.state)
     return {"name": name, **output.plain(region), "state": state, **grants}

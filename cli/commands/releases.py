@@ -12,10 +12,10 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.ownership import removed
-from cli.printing import output, words
-from cli.printing.plain_text import harmless
-from cli.printing.releases import change_words, commit_words, rollback_notes, running_words, state_words
+from cli.ownership import removed_services
+from cli.printing import humanize, output
+from cli.printing.plain_text import escape_controls
+from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
 from cli.progress.releases import follow_rollback, list_releases
 from cli.targets import or_app_here, release_number
 from proto.releases_pb2 import CompareReleasesRequest, ListReleasesReply, RollBackAppRequest
@@ -35,11 +35,11 @@ def history(options: argparse.Namespace) -> int:
     rows = [
         (
             str(release.number),
-            words.age(release.meta.created_unix_ms, now),
-            state_words(release, listing.app.release),
+            humanize.age(release.meta.created_unix_ms, now),
+            format_state(release, listing.app.release),
             release.actor or "-",
-            commit_words(release) or "-",
-            change_words(release),
+            format_commit(release) or "-",
+            describe_change(release),
         )
         for release in listing.releases
     ]
@@ -61,7 +61,7 @@ def _remarks(listing: ListReleasesReply) -> list[str]:
     if (current := listing.releases[0]).message or not current.actor:
         lines += current.warnings
     if any(list(service.numbers) != [listing.app.release] for service in listing.services):
-        lines += running_words(listing)
+        lines += describe_running(listing)
     return lines
 
 
@@ -89,7 +89,7 @@ def rollback(options: argparse.Namespace) -> int:
     request.newest_secrets = options.newest_secrets
     reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
     heading = f"Rolling back {app} to release {reply.back_to}, as release {reply.app.release}: {counts(reply.plan)}"
-    output.print_result(options, reply, "\n".join([heading, *removed(reply.plan), *rollback_notes(reply)]))
+    output.print_result(options, reply, "\n".join([heading, *removed_services(reply.plan), *rollback_notes(reply)]))
     for warning in reply.plan.warnings:
         output.warn(warning)
     if options.detach:
@@ -112,12 +112,12 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
     rows = [("App", app.meta.name)]
     for release in listing.releases[:1]:
         by = f" by {release.actor}" * bool(release.actor)
-        age = words.age(release.meta.created_unix_ms, now)
-        rows.append(("Release", f"{release.number} ({state_words(release, app.release)}), {age} ago{by}"))
-        rows += [("Commit", f"{commit_words(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
+        age = humanize.age(release.meta.created_unix_ms, now)
+        rows.append(("Release", f"{release.number} ({format_state(release, app.release)}), {age} ago{by}"))
+        rows += [("Commit", f"{format_commit(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
     if app.expires_unix_ms:
         left_ms = app.expires_unix_ms - now
-        when = f"in {words.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
+        when = f"in {humanize.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
         rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
-    rows += [*(("Services", line) for line in running_words(listing)), *(("URL", url) for url in listing.urls)]
-    return [(label, harmless(text)) for label, text in rows]
+    rows += [*(("Services", line) for line in describe_running(listing)), *(("URL", url) for url in listing.urls)]
+    return [(label, escape_controls(text)) for label, text in rows]

@@ -30,7 +30,7 @@ from cli.targets import full_name, list_apps, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text
-from spec.volumes.trash import in_trash, is_meant
+from spec.volumes.trash import in_trash, matches_id
 
 MEASURED_S_MAX = 2.0
 _ANONYMOUS = "Any data in its anonymous volumes will be"
@@ -41,8 +41,9 @@ def rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
     if options.volumes and (services := [target for target in options.targets if "/" in target]):
         raise CommandFailed(f"remove {services[0]}", "--volumes is for whole apps", EXIT_USAGE)
-    for target in options.targets if options.volumes else ():
-        _confirm_volumes(options, cluster, target)
+    if options.volumes:
+        for target in options.targets:
+            _confirm_volumes(options, cluster, target)
     removed = []
     for target in options.targets:
         found, trash_id = (
@@ -163,14 +164,15 @@ def down(options: argparse.Namespace) -> int:
         return EXIT_OK
     with waiting(cluster, operation, timeout_ms, f"The removal continues; see: fairway ps {spec.name}") as wait:
         tasks = control_pb2.ListTasksRequest(app=spec.name)
-        for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s) if removed else ():
-            if not listing.services and not listing.tasks:
-                break
+        if removed:
+            for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
+                if not listing.services and not listing.tasks:
+                    break
         if options.volumes:
             wait.until(lambda: not _deletes_volumes(cluster, spec.name))
     if not as_json:
         print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
-    if trash_id and (names := _trashed(cluster, spec.name, trash_id)):
+    if trash_id and (names := _trashed_volumes(cluster, spec.name, trash_id)):
         print_undo(trash_id, f"The data of {names_text(names, 'volumes')} are")
     return EXIT_OK
 
@@ -198,11 +200,11 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
     return names
 
 
-def _trashed(cluster: Cluster, app: str, trash_id: str) -> list[str]:
+def _trashed_volumes(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     """Returns the volumes that a removal moved to the trash, after briefly waiting for hosts to drop unwritten ones."""
     with contextlib.suppress(WaitedTooLong):
         for listed in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
-            entries = [entry for entry in listed if is_meant(entry.id, trash_id)]
+            entries = [entry for entry in listed if matches_id(entry.id, trash_id)]
             if all(entry.HasField("size_bytes") for entry in entries):
                 break
     return sorted(f"{app}/{entry.volume}" for entry in entries)

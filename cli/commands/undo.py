@@ -26,9 +26,9 @@ NEARLY_FULL_SHARE = 0.15
 def print_undo(trash_id: str, what: str = "The old data are") -> None:
     """Prints how to restore data from the trash. Uses standard error, because scripts parse standard output."""
     if trash_id:
-        words = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
+        message = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
         sys.stdout.flush()
-        print(with_tenant(words), file=sys.stderr)
+        print(with_tenant(message), file=sys.stderr)
 
 
 def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: str, volumes: Sequence[Volume]) -> None:
@@ -43,10 +43,11 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
             )
     kept = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
     places = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in kept}
-    for node in list_nodes(cluster) if places else ():
-        for pool in node.description.storage.pools:
-            if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
-                output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
+    if places:
+        for node in list_nodes(cluster):
+            for pool in node.description.storage.pools:
+                if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
+                    output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
     if asks_first(options):
         confirm_deleting(operation, volumes, to_trash=len(kept) == len(volumes))
 

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from cli.commands.undo import list_trash, origin_of
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
-from cli.printing.scaling import scaling_words
+from cli.printing.scaling import format_scaling
 from cli.problems import print_problems, read_problems
 from cli.targets import resolve
 from proto import objects_pb2, why_pb2
@@ -53,7 +53,7 @@ def why(options: argparse.Namespace) -> int:
         print(f"No problem{f' of {options.target}' if options.target else ''} is known.")
     print_problems(problems)
     if known is not None and known.left_out_count:
-        print(f"\n{words.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
+        print(f"\n{humanize.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
     _print_left_behind(cluster, options.target)
     return EXIT_OK
 
@@ -62,14 +62,15 @@ def _print_left_behind(cluster: Cluster, target: str) -> None:
     """Prints where the old data is for tasks that restarted with an empty anonymous volume."""
     found: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
-        for entry in list_trash(cluster) if target else ():
-            task = entry.volume.partition("@")[0]
-            names = {task, slot_stem(task)}
-            is_meant = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
-            if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
-                found.append(entry)
+        if target:
+            for entry in list_trash(cluster):
+                task = entry.volume.partition("@")[0]
+                names = {task, slot_stem(task)}
+                is_meant = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
+                if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
+                    found.append(entry)
     for entry in reversed(found[:_NAMES_SHOWN_MAX]):
-        when = f"The anonymous volume {origin_of(entry)} started anew at {words.timestamp(entry.since_unix_ms)}"
+        when = f"The anonymous volume {origin_of(entry)} started anew at {humanize.timestamp(entry.since_unix_ms)}"
         place = f"its data until then are in the trash on {entry.node}"
         print(with_tenant(f"\n{when}; {place}. To get them back: {undo_command(entry.id)}"))
 
@@ -78,7 +79,7 @@ def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
     for scaled in reply.scaled:
         now_unix_ms = time.time_ns() // 1_000_000
         print(
-            f"{scaled.service}: {scaling_words(scaled.replicas, scaled.autoscale, scaled.autoscaling, now_unix_ms)}\n"
+            f"{scaled.service}: {format_scaling(scaled.replicas, scaled.autoscale, scaled.autoscaling, now_unix_ms)}\n"
         )
     if not reply.tasks:
         print(f"no task of {target} is wanted")
@@ -87,7 +88,9 @@ def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
             print()
         _print_task(task)
     if reply.left_out_count:
-        print(f"\n{words.plural(reply.left_out_count, 'more pending task')} not looked at; name a task to ask about it")
+        print(
+            f"\n{humanize.plural(reply.left_out_count, 'more pending task')} not looked at; name a task to ask about it"
+        )
 
 
 def _print_task(task: why_pb2.WhyTask) -> None:
@@ -100,7 +103,7 @@ def _print_task(task: why_pb2.WhyTask) -> None:
     print()
     output.print_table(("HOST", "WHY NOT", "WHAT WOULD HELP"), rows)
     if task.hosts_left_out_count:
-        print(f"... and {words.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
+        print(f"... and {humanize.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
     nearest = task.hosts[0]
     remedies = [obstacle.remedy for obstacle in nearest.against]
     if remedies and all(remedies):
@@ -122,5 +125,5 @@ def _names(names: Sequence[str]) -> str:
 
 
 def _state(task: why_pb2.WhyTask) -> str:
-    state = words.enum(objects_pb2.TaskState.DESCRIPTOR, task.state)
+    state = humanize.enum(objects_pb2.TaskState.DESCRIPTOR, task.state)
     return f"{state} on {task.node}" if task.node else state

@@ -15,7 +15,7 @@ _CONTAINER = "container:"
 _NAMESPACES = ("network_mode", "ipc", "pid", "uts", "cgroup")
 
 
-def completed(root: Node, name: str) -> Node:
+def with_defaults(root: Node, name: str) -> Node:
     """Fills in the defaults of the project `name`, for the services of all profiles."""
     services = {key: _service(service) for key, service in root.entries("services").items()}
     networks = root.entries("networks")
@@ -29,7 +29,7 @@ def completed(root: Node, name: str) -> Node:
         found = found.with_entries({"networks": Node(networks, _place(root, "networks"))})
     for kind in ("networks", "volumes", "configs", "secrets"):
         if kind in found.value:
-            parts = {key: _named(part, key, name) for key, part in found.entries(kind).items()}
+            parts = {key: _with_default_name(part, key, name) for key, part in found.entries(kind).items()}
             found = found.with_entries({kind: Node(parts, found.value[kind].place)})
     return found
 
@@ -38,7 +38,7 @@ def _place(root: Node, key: str) -> Place:
     return root.value[key].place if key in root.value else root.place
 
 
-def _named(part: Node, key: str, project: str) -> Node:
+def _with_default_name(part: Node, key: str, project: str) -> Node:
     part = Node({}, part.place) if part.value is None else part
     if "name" in part.value:
         return part
@@ -66,7 +66,7 @@ def _service(service: Node) -> Node:
     secrets = service.get("secrets")
     if secrets is not None:
         defaults["secrets"] = Node([_secret(secret) for secret in secrets.value], secrets.place)
-    needed = _needed(service)
+    needed = _implied_dependencies(service)
     if needed:
         known = service.entries("depends_on")
         place = service.value["depends_on"].place if known else service.place
@@ -81,7 +81,7 @@ def _secret(secret: Node) -> Node:
     return secret.with_entries({"target": text_node(f"/run/secrets/{source.value}", source.place)})
 
 
-def _needed(service: Node) -> dict[str, Node]:
+def _implied_dependencies(service: Node) -> dict[str, Node]:
     """Returns the dependencies implied by `links`, `volumes_from` and shared namespaces."""
     found: dict[str, Node] = {}
 
@@ -90,19 +90,21 @@ def _needed(service: Node) -> dict[str, Node]:
 
     links = service.get("links")
     volumes = service.get("volumes_from")
-    for entry in links.value if links is not None else ():
-        need(str(entry.value).partition(":")[0], entry.place, restart=True)
+    if links is not None:
+        for entry in links.value:
+            need(str(entry.value).partition(":")[0], entry.place, restart=True)
     for key in _NAMESPACES:
         shared = service.get(key)
         if shared is not None and str(shared.value).startswith(_SERVICE):
             need(str(shared.value).removeprefix(_SERVICE), shared.place, restart=True)
-    for entry in volumes.value if volumes is not None else ():
-        if not str(entry.value).startswith(_CONTAINER):
-            need(str(entry.value).partition(":")[0], entry.place, restart=False)
+    if volumes is not None:
+        for entry in volumes.value:
+            if not str(entry.value).startswith(_CONTAINER):
+                need(str(entry.value).partition(":")[0], entry.place, restart=False)
     return found
 
 
-def resolved(service: Node, name: str, variables: Mapping[str, str], findings: Findings) -> Node:
+def resolve_environment(service: Node, name: str, variables: Mapping[str, str], findings: Findings) -> Node:
     """Merges a service's env and label files into `environment` and `labels`, and resolves its build arguments."""
     path: Path = ("services", name)
     found: dict[str, Node] = {}
@@ -118,7 +120,7 @@ def resolved(service: Node, name: str, variables: Mapping[str, str], findings: F
     files = service.get("env_file")
     if files is not None:
         own = service.entries("environment")
-        known = {key: str(each.value) for key, each in own.items() if each.value is not None}
+        known = {key: str(node.value) for key, node in own.items() if node.value is not None}
         found = {}
         for index, file in enumerate(files.value):
             below = {key: str(node.value) for key, node in found.items()}

@@ -24,14 +24,14 @@ from cli.compose.shapes import (
     FilePath,
     HealthTest,
     Listed,
-    Named,
+    NamedMapping,
     Pairs,
     Record,
     Text,
+    full_text,
     node_of,
-    whole_text,
 )
-from cli.compose.short_forms import under
+from cli.compose.short_forms import wrap_under_key
 from cli.compose.special_shapes import (
     CPU_TIME,
     PORT_NUMBERS,
@@ -67,7 +67,9 @@ def _one_of(*choices: str) -> Text:
 PAIRS = Pairs()
 ENVIRONMENT = Pairs(missing=None)
 _COMMAND = Command()
-_ULIMITS = Named(Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=under("single"), replaces=True))
+_ULIMITS = NamedMapping(
+    Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=wrap_under_key("single"), replaces=True)
+)
 _CONTEXT = FilePath(remote=is_elsewhere)
 _FILE = FilePath()
 _MODE = Converted(file_mode)
@@ -75,7 +77,7 @@ _MODE = Converted(file_mode)
 
 def _file_mounts(folder: str) -> Listed:
     keys = {"source": TEXT, "target": TEXT, "uid": TEXT, "gid": TEXT, "mode": _MODE}
-    return Listed(Record(keys, short=under("source"), replaces=True), same=file_target(folder))
+    return Listed(Record(keys, short=wrap_under_key("source"), replaces=True), same=file_target(folder))
 
 
 _HOOK = Record(
@@ -110,7 +112,7 @@ _BUILD = Record(
         "platforms": WORDS,
         "privileged": FLAG,
     },
-    short=under("context"),
+    short=wrap_under_key("context"),
 )
 
 _UPDATE = Record(
@@ -178,11 +180,11 @@ _WATCH = Record(
 )
 
 
-def _started(place: Place) -> Node:
+def _started_dependency(place: Place) -> Node:
     return node_of({"condition": "service_started", "required": True}, place)
 
 
-def _nothing(place: Place) -> Node:
+def _null_node(place: Place) -> Node:
     return Node(None, place)
 
 
@@ -223,9 +225,9 @@ SERVICE = Record(
         "configs": _file_mounts(""),
         "container_name": TEXT,
         "credential_spec": Record({"config": TEXT, "file": TEXT, "registry": TEXT}),
-        "depends_on": Named(
+        "depends_on": NamedMapping(
             Record({"condition": _CONDITIONS, "restart": FLAG, "required": FLAG_SET}, always={"required": True}),
-            listed=_started,
+            listed=_started_dependency,
         ),
         "deploy": _DEPLOY,
         "device_cgroup_rules": WORDS,
@@ -241,12 +243,12 @@ SERVICE = Record(
         "provider": Record({"type": TEXT, "options": ProviderOptions()}),
         "environment": ENVIRONMENT,
         "env_file": Listed(
-            Record({"path": _FILE, "required": FLAG_SET, "format": TEXT}, short=under("path"), replaces=True),
+            Record({"path": _FILE, "required": FLAG_SET, "format": TEXT}, short=wrap_under_key("path"), replaces=True),
             one=True,
             same=same_file,
         ),
         "expose": TEXTS,
-        "extends": Record({"service": TEXT, "file": _FILE}, short=under("service"), required=("service",)),
+        "extends": Record({"service": TEXT, "file": _FILE}, short=wrap_under_key("service"), required=("service",)),
         "external_links": TEXTS,
         "extra_hosts": ExtraHosts(),
         "group_add": TEXTS,
@@ -276,9 +278,9 @@ SERVICE = Record(
         "memswap_limit": SIZE,
         "mem_swappiness": SIZE,
         "mac_address": TEXT,
-        "models": Named(Record({"endpoint_var": TEXT, "model_var": TEXT}), listed=_nothing),
+        "models": NamedMapping(Record({"endpoint_var": TEXT, "model_var": TEXT}), listed=_null_node),
         "network_mode": TEXT,
-        "networks": Named(
+        "networks": NamedMapping(
             Record(
                 {
                     "aliases": TEXTS,
@@ -292,7 +294,7 @@ SERVICE = Record(
                     "priority": WHOLE,
                 }
             ),
-            listed=_nothing,
+            listed=_null_node,
         ),
         "oom_kill_disable": FLAG,
         "oom_score_adj": WHOLE,
@@ -323,7 +325,7 @@ SERVICE = Record(
         "runtime": TEXT,
         "scale": WHOLE_SET,
         "secrets": _file_mounts("/run/secrets"),
-        "security_opt": Listed(TEXT, same=whole_text),
+        "security_opt": Listed(TEXT, same=full_text),
         "shm_size": SIZE,
         "stdin_open": FLAG,
         "stop_grace_period": DURATION_SET,
@@ -403,19 +405,21 @@ _CONFIG = SharedPart(
     }
 )
 _MODEL = Record({"name": TEXT, "model": TEXT, "context_size": WHOLE, "runtime_flags": WORDS})
-_INCLUDE = Record({"path": ONE_OR_MORE, "project_directory": TEXT, "env_file": ONE_OR_MORE}, short=under("path"))
+_INCLUDE = Record(
+    {"path": ONE_OR_MORE, "project_directory": TEXT, "env_file": ONE_OR_MORE}, short=wrap_under_key("path")
+)
 
 PROJECT = Record(
     {
         "version": ANYTHING,
         "name": TEXT,
         "include": Listed(_INCLUDE),
-        "services": Named(SERVICE),
-        "networks": Named(_NETWORK),
-        "volumes": Named(_VOLUME),
-        "secrets": Named(_CONFIG),
-        "configs": Named(_CONFIG),
-        "models": Named(_MODEL),
+        "services": NamedMapping(SERVICE),
+        "networks": NamedMapping(_NETWORK),
+        "volumes": NamedMapping(_VOLUME),
+        "secrets": NamedMapping(_CONFIG),
+        "configs": NamedMapping(_CONFIG),
+        "models": NamedMapping(_MODEL),
         "x-fairway": Extension(),
     }
 )

@@ -137,7 +137,7 @@ def _flag(value: object) -> bool:
     return Flag().parse(str(value))
 
 
-def _whole(value: object) -> int:
+def _to_integer(value: object) -> int:
     if isinstance(value, float) and value.is_integer():
         return int(value)
     return value if type(value) is int else quantities.integer(str(value))
@@ -161,11 +161,14 @@ def _duration(value: object) -> str:
 
 
 # The _SET variants keep false and 0 in the output, because those differ from an unset value.
-FLAG, FLAG_SET = Converted(_flag, False), Converted(_flag)
-WHOLE, WHOLE_SET = Converted(_whole, 0), Converted(_whole)
+FLAG = Converted(_flag, False)
+FLAG_SET = Converted(_flag)
+WHOLE = Converted(_to_integer, 0)
+WHOLE_SET = Converted(_to_integer)
 NUMBER = Converted(_number, 0)
 SIZE = Converted(_size, "0")
-DURATION, DURATION_SET = Converted(_duration, "0s"), Converted(_duration)
+DURATION = Converted(_duration, "0s")
+DURATION_SET = Converted(_duration)
 NUMBER_AS_TEXT = Converted(number_text, "")
 
 
@@ -206,7 +209,7 @@ class HealthTest(Command):
         return found and Node([text_node("CMD-SHELL", found.place), found], found.place)
 
 
-def whole_text(node: Node) -> str:
+def full_text(node: Node) -> str:
     return str(node.value)
 
 
@@ -340,7 +343,7 @@ class Record(Shape):
         if node.value is None:
             return None
         if not node.is_mapping:
-            return self._long(reading, node, path)
+            return self._read_long_form(reading, node, path)
         found: dict[str, Node] = {}
         for key, child in node.value.items():
             shape = self.keys.get(key, ANYTHING)
@@ -356,7 +359,7 @@ class Record(Shape):
                 return None
         return Node(found, node.place)
 
-    def _long(self, reading: Reading, node: Node, path: Path) -> Node | None:
+    def _read_long_form(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if self.short is None or node.is_list:
             reading.refuse(node, path, "must be a mapping")
             return None
@@ -389,7 +392,7 @@ class Record(Shape):
 
 
 @dataclass(frozen=True)
-class Named(Shape):
+class NamedMapping(Shape):
     """Parses a mapping with user-chosen names as keys. `listed` supplies the value of a name given in list form."""
 
     each: Shape

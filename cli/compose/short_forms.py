@@ -84,19 +84,20 @@ def mount(reading: Reading, node: Node, path: Path) -> Node | None:
     found: dict[str, Any] = {"type": "bind" if is_bind else "volume", "source": source, "target": target}
     bind: dict[str, Any] = {}
     volume: dict[str, Any] = {}
-    for option in parts[2].split(",") if len(parts) > 2 else ():
-        if option in ("ro", "rw"):
-            found["read_only"] = option == "ro"
-        elif option in _PROPAGATIONS:
-            bind["propagation"] = option
-        elif option in ("z", "Z"):
-            bind["selinux"] = option
-        elif option == "nocopy":
-            volume["nocopy"] = True
-        elif option not in _NO_EFFECT:
-            reading.findings.warn(
-                node.place, path, f"has the option {option!r}, which Compose does not know; it has no effect"
-            )
+    if len(parts) > 2:
+        for option in parts[2].split(","):
+            if option in ("ro", "rw"):
+                found["read_only"] = option == "ro"
+            elif option in _PROPAGATIONS:
+                bind["propagation"] = option
+            elif option in ("z", "Z"):
+                bind["selinux"] = option
+            elif option == "nocopy":
+                volume["nocopy"] = True
+            elif option not in _NO_EFFECT:
+                reading.findings.warn(
+                    node.place, path, f"has the option {option!r}, which Compose does not know; it has no effect"
+                )
     if is_bind:
         bind["create_host_path"] = True
     if bind:
@@ -132,7 +133,7 @@ def extra_host(text: str) -> tuple[str, str]:
     return name.strip(), address[1:-1] if address.startswith("[") and address.endswith("]") else address
 
 
-def under(key: str, **more: Any) -> Any:
+def wrap_under_key(key: str, **more: Any) -> Any:
     """Returns a function that expands a single value into a mapping with that value under `key`."""
 
     def long(reading: Reading, node: Node, path: Path) -> Node:

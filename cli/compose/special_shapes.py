@@ -18,15 +18,15 @@ from cli.compose.shapes import (
     Record,
     Shape,
     Text,
+    full_text,
     node_of,
-    whole_text,
 )
 from cli.compose.tree import Node, Path, Place, text_node
 
 TEXT = Text()
 
 
-def whole_or_text(value: object) -> object:
+def integer_or_text(value: object) -> object:
     try:
         return WHOLE.convert(value)
     except ValueError:
@@ -34,7 +34,7 @@ def whole_or_text(value: object) -> object:
 
 
 # Compose accepts only integers. Durations ("50ms") and ranges ("80-81") are Fairway extensions.
-CPU_TIME = PORT_NUMBERS = Converted(whole_or_text, 0)
+CPU_TIME = PORT_NUMBERS = Converted(integer_or_text, 0)
 
 
 def file_mode(value: object) -> str:
@@ -72,7 +72,8 @@ def same_port(node: Node) -> str:
     if node.is_scalar:
         return str(node.value)
     port = {key: child.value for key, child in node.value.items()}
-    address, protocol = port.get("host_ip") or "0.0.0.0", port.get("protocol") or "tcp"  # noqa: S104
+    address = port.get("host_ip") or "0.0.0.0"  # noqa: S104
+    protocol = port.get("protocol") or "tcp"
     return f"{address}:{port.get('published')}:{port.get('target')}/{protocol}"
 
 
@@ -163,16 +164,16 @@ class ExtraHosts(Shape):
                 reading.refuse(entry, entry_path, str(error))
                 continue
             found.append(text_node(f"{name}={address_text}", entry.place))
-        return _once(found, node.place)
+        return _deduplicate(found, node.place)
 
     def merged(self, old: Node, new: Node) -> Node:
-        return _once([*old.value, *new.value], new.place)
+        return _deduplicate([*old.value, *new.value], new.place)
 
     def shown(self, node: Node) -> Node | None:
-        return Node(sorted(node.value, key=whole_text), node.place) if node.value else None
+        return Node(sorted(node.value, key=full_text), node.place) if node.value else None
 
 
-def _once(items: Sequence[Node], place: Place) -> Node:
+def _deduplicate(items: Sequence[Node], place: Place) -> Node:
     return Node(list({item.value: item for item in items}.values()), place)
 
 

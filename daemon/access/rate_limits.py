@@ -166,12 +166,15 @@ class Limits:
 
     def _budget(self, owner: str, calls_per_second: float, streams_max: int) -> _Budget:
         budget = self._budgets.setdefault(owner, _Budget(owner))
-        budget.calls_per_second, budget.streams_max = calls_per_second, streams_max
+        budget.calls_per_second = calls_per_second
+        budget.streams_max = streams_max
         return budget
 
     def _sweep(self) -> None:
         if len(self._budgets) >= self._sweep_at:
-            self._budgets = {key: each for key, each in self._budgets.items() if each.users or not each.bucket.is_idle}
+            self._budgets = {
+                key: budget for key, budget in self._budgets.items() if budget.users or not budget.bucket.is_idle
+            }
             self._sweep_at = max(2 * len(self._budgets), BUDGETS_KEPT_MIN)
 
 

@@ -12,7 +12,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from daemon.access.revocations import RETURNED_AT_ONCE_MAX, REVOCATIONS_MAX, is_of_operator
-from daemon.access.rights import revocation_id, revoked
+from daemon.access.rights import revocation_id, revoked_refusal
 from daemon.agent.session.leader_search import Leader
 from daemon.node.host.view import HostView
 from daemon.node.identity.certificates import PeerIdentity
@@ -33,7 +33,7 @@ class RevocationCache:
     def __init__(self, state_folder: Path, cluster_id: str, view: HostView) -> None:
         self._path = state_folder / "revocations" / f"{cluster_id}.pb"
         self._view = view
-        self._known = {each.meta.id: each for each in self._load()}
+        self._known = {revocation.meta.id: revocation for revocation in self._load()}
         self._unsaved = False
         self._seen = (-1, -1)
         self._changed = trio.Event()
@@ -41,7 +41,7 @@ class RevocationCache:
     def check(self, peer: PeerIdentity) -> None:
         """Raises Refused for a caller who was revoked."""
         if revocation := self._known.get(revocation_id(peer)):
-            raise revoked(revocation.meta.name)
+            raise revoked_refusal(revocation.meta.name)
 
     def view_changed(self) -> None:
         # Every complete state counts as a change of the item "cluster", also where it has no revocations.
@@ -57,7 +57,8 @@ class RevocationCache:
     async def run(self, peers: Peers, leader: Callable[[], Leader | None]) -> None:
         while True:
             self._changed = changed = trio.Event()
-            saved, returned = await self._save(), await self._return_missing(peers, leader())
+            saved = await self._save()
+            returned = await self._return_missing(peers, leader())
             with trio.move_on_after(float("inf") if saved and returned else RETRY_S):
                 await changed.wait()
 
@@ -66,7 +67,7 @@ class RevocationCache:
             return True
         self._unsaved = False
         kept = sorted(self._known.values(), key=self._importance, reverse=True)[:REVOCATIONS_MAX]
-        self._known = {each.meta.id: each for each in kept}
+        self._known = {revocation.meta.id: revocation for revocation in kept}
         try:
             await trio.to_thread.run_sync(self._write, ReturnRevocationsRequest(revocations=kept).SerializeToString())
         except OSError as error:
@@ -82,8 +83,12 @@ class RevocationCache:
     async def _return_missing(self, peers: Peers, leader: Leader | None) -> bool:
         if not self._view.complete:
             return True
-        told = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
-        missing = [each for each in self._known.values() if each.meta.id not in told and not _has_expired(each)]
+        reported = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
+        missing = [
+            revocation
+            for revocation in self._known.values()
+            if revocation.meta.id not in reported and not _has_expired(revocation)
+        ]
         for start in range(0, len(missing), RETURNED_AT_ONCE_MAX):
             if leader is None:
                 return False

@@ -33,7 +33,8 @@ _NAME_CHARACTERS_MAX = 300
 def revocation_key(store: Store, identity: Identity) -> bytes:
     """Returns the key for the proofs, which is the same in every backup: it is derived from the first cluster key,
     and stored when that is replaced. Raises Refused on a worker."""
-    cluster, cluster_key = cluster_of(store), cluster_key_for(store, identity)
+    cluster = cluster_of(store)
+    cluster_key = cluster_key_for(store, identity)
     if cluster.revocation_key_sealed:
         return unseal(cluster_key, cluster.revocation_key_sealed, ca_context(cluster.meta.id))
     return hmac.digest(cluster_key, b"fairway/revocations", hashlib.sha256)
@@ -52,9 +53,13 @@ def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = F
         return
     draft.create(_revocation(account, key, bans))
     if len(table) >= REVOCATIONS_MAX:
-        spare = [each for each in table if each.meta.id not in draft.store.table(Account) and not is_of_operator(each)]
+        spare = [
+            revocation
+            for revocation in table
+            if revocation.meta.id not in draft.store.table(Account) and not is_of_operator(revocation)
+        ]
         if spare:
-            draft.delete(min(spare, key=lambda each: each.meta.created_unix_ms))
+            draft.delete(min(spare, key=lambda revocation: revocation.meta.created_unix_ms))
 
 
 def is_of_operator(revocation: Revocation) -> bool:
@@ -68,12 +73,13 @@ def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trust
     actors = []
     accounts = {revocation_id_of(account): account for account in draft.store.table(Account)}
     names = {account.meta.name for account in accounts.values()}
-    for identifier, given in {each.meta.id: each for each in returned}.items():
+    for identifier, given in {revocation.meta.id: revocation for revocation in returned}.items():
         if identifier in draft.store.table(Revocation) or not is_id(identifier):
             continue
         if not trusted and not hmac.compare_digest(given.proof, _proof(given, key)):
             continue
-        account, bans = accounts.get(identifier), given.HasField("banned")
+        account = accounts.get(identifier)
+        bans = given.HasField("banned")
         name = given.meta.name[:_NAME_CHARACTERS_MAX].partition("/")[2]
         if account is not None:
             if not account.revoked_unix_ms:
@@ -113,5 +119,5 @@ def _revocation(account: Account, key: bytes, bans: bool) -> Revocation:
 
 
 def _proof(revocation: Revocation, key: bytes) -> bytes:
-    said = [revocation.meta.id, revocation.meta.name, revocation.banned.issuer, revocation.banned.subject]
-    return hmac.digest(key, json.dumps(said).encode(), hashlib.sha256)[:_PROOF_BYTES]
+    signed_fields = [revocation.meta.id, revocation.meta.name, revocation.banned.issuer, revocation.banned.subject]
+    return hmac.digest(key, json.dumps(signed_fields).encode(), hashlib.sha256)[:_PROOF_BYTES]

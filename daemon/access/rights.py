@@ -24,7 +24,7 @@ ACTOR_CHARACTERS_MAX = 128  # as another region gives it
 
 @dataclass(frozen=True)
 class Rights:
-    actor: str  # for people and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
+    actor: str  # for display and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
     grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
     expires_unix_ms: int = 0
     through: str = ""  # the account of the region that forwarded the call
@@ -78,7 +78,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
     if peer is None:
         return Rights("local/root")
     if revocation := store.get(Revocation, revocation_id(peer)):
-        raise revoked(revocation.meta.name)
+        raise revoked_refusal(revocation.meta.name)
     accounts = store.table(Account)
     if peer.kind is PeerKind.OPERATOR:
         account = accounts.unique("name", peer.name)
@@ -88,7 +88,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
         raise Refused("this credential belongs to no account of the cluster; ask an admin", Kind.DENIED, REVOKED)
     actor = actor_of(account)
     if account.revoked_unix_ms:
-        raise revoked(actor)
+        raise revoked_refusal(actor)
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
     if (behalf := _on_behalf(account, peer)) is not None:
@@ -101,8 +101,8 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
 def actor_in_call(account: Account, peer: PeerIdentity) -> str:
     """Returns `actor_of(account)`, or "region/eu:user/anna" if a region calls on somebody's behalf."""
     behalf = _on_behalf(account, peer)
-    told = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
-    return actor_of(account) + told
+    suffix = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
+    return actor_of(account) + suffix
 
 
 def behalf_of(actor: str, grants: Sequence[Grant]) -> OnBehalf:
@@ -127,14 +127,15 @@ def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
     """Yields the intersection of two lists of grants. Roles from newer builds allow nothing."""
     for one in ours:
         for other in theirs:
-            tenant, app = one.tenant or other.tenant, other.app if covers_app(one.app, other.app) else one.app
+            tenant = one.tenant or other.tenant
+            app = other.app if covers_app(one.app, other.app) else one.app
             if (
                 other.tenant in ("", tenant)
                 and covers_app(other.app, app)
                 and verbs_of(one.role)
                 and verbs_of(other.role)
             ):
-                lists = [each.uses for each in (one, other) if each.app]
+                lists = [side.uses for side in (one, other) if side.app]
                 uses = [use for use in (lists[0] if lists else ()) if use in lists[-1]]
                 domains = _common_domains(one, other)
                 if (tenant or not app) and (domains or not one.domains):
@@ -147,11 +148,11 @@ def _common_domains(one: Grant, other: Grant) -> list[str]:
     return [
         name
         for name in dict.fromkeys([*one.domains, *other.domains])
-        if all(not each.domains or any(is_within(name, domain) for domain in each.domains) for each in (one, other))
+        if all(not side.domains or any(is_within(name, domain) for domain in side.domains) for side in (one, other))
     ]
 
 
-def revoked(actor: str) -> Refused:
+def revoked_refusal(actor: str) -> Refused:
     return Refused(f"{actor} was revoked; ask an admin for new credentials", Kind.DENIED, REVOKED)
 
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from daemon.access.accounts import plan_prune
 from daemon.access.audit.calls import audited
-from daemon.access.audit.exchanges import recorded
+from daemon.access.audit.exchanges import with_audit
 from daemon.access.audit.retention.controller import RetentionController
 from daemon.access.enforcement import Enforcement
 from daemon.access.exchange import AccountExchange
@@ -31,7 +31,8 @@ def audit(parts: Parts) -> Iterator[Feature]:
     own = parts.voter_parts
     yield Feature(host_handlers=[AuditApi(own.audit if own is not None else None)])
     if own is not None:
-        voter, index = own.context, own.audit_index
+        voter = own.context
+        index = own.audit_index
         retention = RetentionController(voter, index)  # it must notice a jump of the clock between terms
         yield Feature(
             background_loops={"audit records": own.audit.run, "audit index": index.run},
@@ -71,7 +72,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
         leader_loops=lambda _: [Loop("old accounts", 600, prune)],
         control_handlers=[ControlAccounts()],
         interceptors=[enforcement.around],
-        exchanges={"account": recorded(AccountExchange(voter, memory), own.audit)},
+        exchanges={"account": with_audit(AccountExchange(voter, memory), own.audit)},
     )
 
 

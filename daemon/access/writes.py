@@ -25,7 +25,7 @@ _HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of 
 def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
     """Raises Refused if the changes exceed the caller's rights or a tenant's limits. `store` must be unfiltered."""
     if access.sees_everything and not any(
-        each.isolated or each.HasField("quota") for each in store.table(objects.Tenant)
+        tenant.isolated or tenant.HasField("quota") for tenant in store.table(objects.Tenant)
     ):
         return
     changes = list(changes)
@@ -59,7 +59,8 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
         if not rights.is_admin:
             raise rights.refusal(Verb.ADMIN)
         return
-    tenant, app = access.tenant_of(stored), app_of(stored)
+    tenant = access.tenant_of(stored)
+    app = app_of(stored)
     if not access.reaches(tenant):
         raise _another_tenants()
     if not rights.has(verb, tenant, app):
@@ -69,13 +70,14 @@ def _check(access: Access, stored: Any, verb: Verb) -> None:
 def _verb_for(store: Store, access: Access, change: Change) -> Verb:
     """Returns the verb that a change needs. Deleting backups, or data that would not expire anyway, needs MANAGE;
     exporting the audit log, ADMIN."""
-    before, after = change.before, change.after
+    before = change.before
+    after = change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
         app = store.table(objects.App).unique("name", (before.meta.tenant, before.app))
         return access.verb if app is not None and app.lifetime_ms else Verb.MANAGE
     if isinstance(before, objects.Volume) and isinstance(after, objects.Volume) and loses_backups(before, after):
         return Verb.MANAGE
-    if any(isinstance(each, Webhook) and AUDIT in each.events for each in (before, after)):
+    if any(isinstance(stored, Webhook) and AUDIT in stored.events for stored in (before, after)):
         return Verb.ADMIN
     return access.verb
 

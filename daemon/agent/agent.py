@@ -26,7 +26,7 @@ from daemon.agent.log_cleanup import LogAgent
 from daemon.agent.network.agent import LEADER_WAIT_S_MAX, NetworkAgent
 from daemon.agent.network.withdrawals import Withdrawals
 from daemon.agent.reports import Reports
-from daemon.agent.tasks.container import ended
+from daemon.agent.tasks.container import exit_observation
 from daemon.agent.tasks.debug_containers import LABEL_DEBUG
 from daemon.agent.tasks.layers import LayerRemover
 from daemon.agent.tasks.plan import ENDED
@@ -123,25 +123,20 @@ class Agent:
     # ---- what the leader's session calls ------------------------------------------------------------
 
     def first_report(self) -> HostReport:
-        """See SessionHost."""
         report = self._reports.first(self._address())
         report.digests.update(self.view.digests)
         return report
 
     def address(self) -> str:
-        """See SessionHost."""
         return self._address()
 
     def next_report(self) -> HostReport:
-        """See SessionHost."""
         return self._reports.next()
 
     async def wait_report(self) -> None:
-        """See SessionHost."""
         await self._reports.wait()
 
     async def instructed(self, instruction: HostInstruction) -> None:
-        """See SessionHost."""
         if instruction.HasField("state"):
             self._refuse_older(instruction.state)
             kinds = self.view.apply(instruction.state)
@@ -165,14 +160,12 @@ class Agent:
         self._state_received_s = now_s
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
-        """See SessionHost."""
         self._floating.acknowledged(sent_s)
         if self._contact is not None:
             self._contact.acknowledged(sent_s)
         self._clock.answered(trio.current_time() - sent_s, leader_unix_ms, self._now_unix_ms())
 
     def removed(self) -> None:
-        """See SessionHost."""
         self.removed_from_cluster.set()
 
     # ---- what task runners ask -----------------------------------------------------------------------
@@ -224,7 +217,7 @@ class Agent:
 
     def running(self) -> list[TaskRunner]:
         """Returns the runners of the running tasks."""
-        return [each for each in self._runners.values() if each.status.state == objects.TASK_STATE_RUNNING]
+        return [runner for runner in self._runners.values() if runner.status.state == objects.TASK_STATE_RUNNING]
 
     def runs(self, task_id: str) -> bool:
         """Returns whether the task's container is known to run."""
@@ -236,7 +229,7 @@ class Agent:
         """Returns the runners of the tasks that may still run, by id, or None until this host knows them."""
         if not (self._containers_known and (self.view.complete or self._trusts_saved_view)):
             return None
-        return {task_id: each for task_id, each in self._runners.items() if each.status.state not in ENDED}
+        return {task_id: runner for task_id, runner in self._runners.items() if runner.status.state not in ENDED}
 
     def busy_with(self, task_id: str) -> bool:
         """Returns whether this host still has a runner for the task."""
@@ -273,7 +266,8 @@ class Agent:
 
     async def run(self, host: TaskHost, followers: Sequence[Callable[[], None]] = ()) -> None:
         """Runs until cancelled. `host` manages the containers; `followers` are called whenever the view changes."""
-        self._host, self._followers = host, followers
+        self._host = host
+        self._followers = followers
         saved = await trio.to_thread.run_sync(self._saved.load)
         if not self.view.complete:
             self.view.restore(*saved)
@@ -370,7 +364,7 @@ class Agent:
         runner = TaskRunner(
             task,
             self._host,
-            self._reported,
+            self._on_task_report,
             self._now_unix_ms,
             self._withdraw_wait_ms_max,
             self._restarts,
@@ -383,7 +377,8 @@ class Agent:
         runner.observe(container)
         self._runners[task.meta.id] = runner
         if not (self.view.complete or runner.runs):  # at once, or a dependant would rely on the saved status
-            runner.status.ready, runner.status.pid = False, 0
+            runner.status.ready = False
+            runner.status.pid = 0
             self.view.note_status(task.meta.id, runner.status)
         self._nursery.start_soon(self._run_task, runner)
 
@@ -402,7 +397,7 @@ class Agent:
             self._logs.changed()
             self._layers.changed()
 
-    def _reported(self, runner: TaskRunner) -> None:
+    def _on_task_report(self, runner: TaskRunner) -> None:
         if runner.status.state in ENDED and not runner.gone and runner.task.desired == objects.DESIRED_STATE_RUNNING:
             self._notes.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
@@ -447,7 +442,7 @@ class Agent:
             return
         try:
             with trio.move_on_after(EXIT_POLL_S_MAX):
-                runner.observe(ended(container_id, await self._runtime.wait(container_id)))
+                runner.observe(exit_observation(container_id, await self._runtime.wait(container_id)))
         except NotFound:
             runner.observe(None)
         except RuntimeFailure as error:

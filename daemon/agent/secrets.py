@@ -62,12 +62,14 @@ class SecretAgent:
             return (), {}
         contents = await (self._kept_contents(task) if is_kept(task.spec) else self._contents(task))
         self._sweep()
-        mounts, variables = [], {}
+        mounts = []
+        variables = {}
         for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
             if mount.variable:
                 variables[mount.variable] = _as_variable(mount, content)
                 continue
-            name, mode = f"file-{number}", mount.mode or MODE_DEFAULT
+            name = f"file-{number}"
+            mode = mount.mode or MODE_DEFAULT
             if mount.kind == objects.FILE_KIND_SECRET:
                 path = self._memory.write(task.meta.id, name, content, mount.uid, mount.gid, mode)
             else:
@@ -96,7 +98,7 @@ class SecretAgent:
         if (saved := await trio.to_thread.run_sync(self._copies.read, task.meta.id)) is not None:
             return [file.content for file in ReadTaskFilesReply.FromString(saved).files]
         contents = await self._contents(task)
-        copy = ReadTaskFilesReply(files=[FileContent(content=each) for each in contents])
+        copy = ReadTaskFilesReply(files=[FileContent(content=content) for content in contents])
         await trio.to_thread.run_sync(self._copies.write, task.meta.id, copy.SerializeToString())
         return contents
 

@@ -24,7 +24,7 @@ from proto.storage_pb2 import Claim, LeaseTerms, RenewClaimsReply, RenewClaimsRe
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
-from spec.volumes.storage import Can, capabilities
+from spec.volumes.storage import DriverCapability, capabilities
 from storage.fence import WATCHDOG_S
 
 MARGIN_S = 2.0  # for the fence to act
@@ -47,7 +47,8 @@ class VolumeLeases:
     def renew(self, node_id: str, request: RenewClaimsRequest) -> RenewClaimsReply:
         """Renews the claims that are still the host's. The reply may be sent only if a read barrier came between the
         request and this call."""
-        store, reply = self._writer.store, RenewClaimsReply()
+        store = self._writer.store
+        reply = RenewClaimsReply()
         if (node := store.get(Node, node_id)) is None:
             return reply
         for key in request.claims.items():
@@ -65,7 +66,8 @@ class VolumeLeases:
 
     async def work(self) -> float | None:
         """Returns the seconds until a lease may run out."""
-        store, now_s = self._writer.store, self._clock()
+        store = self._writer.store
+        now_s = self._clock()
         leased = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
         self._renewed = {key: self._renewed.get(key) or (now_s, _longest_ms(store, leased[key])) for key in leased}
         left_s = {key: at_s + self._expiry_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
@@ -73,7 +75,7 @@ class VolumeLeases:
         if self._expired:
             await self._writer.commit(self._expire)
         # A renewal may shorten an extended lease.
-        soonest_s = (min(left_s[key], self._expiry_s(each, each.claim.lease_ms)) for key, each in leased.items())
+        soonest_s = (min(left_s[key], self._expiry_s(volume, volume.claim.lease_ms)) for key, volume in leased.items())
         return max(min(soonest_s), 0) if leased else None
 
     def _expiry_s(self, volume: Volume, lease_ms: int) -> float:
@@ -92,7 +94,9 @@ class VolumeLeases:
                     Claim.STATE_EXPIRED,
                     draft.now_unix_ms - int(silent_s * 1000),
                 )
-                if feature_level_of(draft.store) >= DATA_LEVEL and Can.ATTACH not in capabilities(volume.storage):
+                if feature_level_of(draft.store) >= DATA_LEVEL and DriverCapability.ATTACH not in capabilities(
+                    volume.storage
+                ):
                     wait_ms = math.ceil(self._expiry_s(volume, volume.claim.lease_ms) * 1000)
                     volume.claim.takeover_wait_ms = max(wait_ms, volume.claim.takeover_wait_ms)
 
@@ -104,7 +108,7 @@ def _longest_ms(store: Store, volume: Volume) -> int:
 
 
 def _terms(store: Store, volume: Volume) -> LeaseTerms:
-    terms = LeaseTerms(lease_ms=volume.claim.lease_ms, any_host=Can.ATTACH in capabilities(volume.storage))
+    terms = LeaseTerms(lease_ms=volume.claim.lease_ms, any_host=DriverCapability.ATTACH in capabilities(volume.storage))
     for copy in retained_copies(volume):
         if (node := store.get(Node, copy.node_id)) is not None:
             terms.successors.add(

@@ -32,7 +32,7 @@ class Dial(NamedTuple):
     target: objects.Node
 
 
-class Probed(NamedTuple):
+class ProbeResults(NamedTuple):
     """Holds the names of the hosts that sent probes. One that proves nothing is in neither list."""
 
     arrived: list[str]
@@ -53,7 +53,7 @@ def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: object
         if path_between(dial.source, dial.target, stretched=True) is Path.PUBLIC:
             by_zones[zone_of(dial.source), zone_of(dial.target)].append(dial)
     ranked = [(rank, dial) for group in by_zones.values() for rank, dial in enumerate(group)]
-    return [dial for _, dial in sorted(ranked, key=lambda each: each[0])[:PATHS_MAX]]
+    return [dial for _, dial in sorted(ranked, key=lambda item: item[0])[:PATHS_MAX]]
 
 
 async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
@@ -65,7 +65,8 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
     found = []
 
     async def probe(group: list[Dial]) -> None:
-        target, sources = group[0].target, [dial.source for dial in group]
+        target = group[0].target
+        sources = [dial.source for dial in group]
         port = target.public_port or SITE_PORT
         if names := (await probe_port(peers, target, sources, target.public_address, port, SITE_PORT)).lost:
             found.append(
@@ -79,7 +80,7 @@ async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
 
 async def probe_port(
     peers: Peers, target: objects.Node, sources: Sequence[objects.Node], address: str, port: int, own_port: int
-) -> Probed:
+) -> ProbeResults:
     """Has the sources send probes to `address` and `port`, while the target waits for them at `own_port`."""
     probes = {os.urandom(PROBE_BYTES): node for node in sources}
     sent_s: dict[bytes, float] = {}
@@ -102,8 +103,9 @@ async def probe_port(
                 arrived, waited_s = probes.keys() & set((await call(waiting)).probes), trio.current_time()
                 missing = probes.keys() - arrived
         except grpc.aio.AioRpcError:
-            arrived, missing = set(), set()
+            arrived = set()
+            missing = set()
         if not missing:
             nursery.cancel_scope.cancel()
-    overlapping = (each for each in missing & sent_s.keys() if abs(sent_s[each] - waited_s) < PROBING_S / 2)
-    return Probed(*(sorted(probes[each].meta.name for each in group) for group in (arrived, overlapping)))
+    overlapping = (probe for probe in missing & sent_s.keys() if abs(sent_s[probe] - waited_s) < PROBING_S / 2)
+    return ProbeResults(*(sorted(probes[probe].meta.name for probe in group) for group in (arrived, overlapping)))

@@ -33,7 +33,8 @@ from raft.settings import Peer
 
 logger = logging.getLogger(__name__)
 
-WAIT_S_MIN, WAIT_S_MAX = 1.0, 16.0  # between rounds
+WAIT_S_MIN = 1.0  # between rounds
+WAIT_S_MAX = 16.0
 ANSWER_S_MAX = 2.0
 TRY_S_MAX = 600.0  # for how long an address that was heard of is tried
 ADDRESSES_MAX = 64  # that were heard of, or wait for an answer
@@ -55,12 +56,19 @@ class AddressSearch:
         voter_found: Callable[[Leader], None],
         connected: Callable[[], bool],
     ) -> None:
-        self._node_id, self._view, self._peers, self._voter = identity.node_id, view, peers, voter
-        self._own, self._voters, self._voter_found, self._connected = own, voters, voter_found, connected
+        self._node_id = identity.node_id
+        self._view = view
+        self._peers = peers
+        self._voter = voter
+        self._own = own
+        self._voters = voters
+        self._voter_found = voter_found
+        self._connected = connected
         self._had = {identity.membership.address}  # addresses of this host
         self._heard_s: dict[Address, float] = {}
         self._owed: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
-        self._wake, self._asked = trio.Event(), trio.Event()  # there is a new address to try; an answer is owed
+        self._wake = trio.Event()  # there is a new address to try
+        self._asked = trio.Event()  # an answer is owed
         self._note_own()
 
     def moved(self, address: str) -> None:
@@ -99,18 +107,19 @@ class AddressSearch:
         return await self._tell(addresses)
 
     async def announce(self, request: AnnounceRequest, caller: Caller) -> AnnounceReply:
-        node_id, address = require_node(caller), (request.own.address, request.own.api_port)
+        node_id = require_node(caller)
+        address = (request.own.address, request.own.api_port)
         _check(address)
         if node_id != self._node_id and self._is_direct(node_id, address[0]):
-            self._found(node_id, address)
+            self._on_found(node_id, address)
             if not request.is_answer and len(self._owed) < ADDRESSES_MAX:
                 self._owed[node_id] = address
                 self._asked.set()
-        voters = [each for each in self._voters() if self._is_direct(each.node_id, each.address)][:VOTERS_MAX]
-        return AnnounceReply(voters=[ApiAddress(address=each.address, api_port=each.api_port) for each in voters])
+        voters = [voter for voter in self._voters() if self._is_direct(voter.node_id, voter.address)][:VOTERS_MAX]
+        return AnnounceReply(voters=[ApiAddress(address=voter.address, api_port=voter.api_port) for voter in voters])
 
-    def _found(self, node_id: str, address: Address) -> None:
-        if all(each.node_id != node_id for each in self._voters()):
+    def _on_found(self, node_id: str, address: Address) -> None:
+        if all(voter.node_id != node_id for voter in self._voters()):
             return  # a worker finds the voters, and not they it
         self._voter_found(Leader(node_id, *address))
         if (voter := self._voter) is not None and not voter.member.status().quorum:
@@ -130,10 +139,13 @@ class AddressSearch:
             return []
         nodes: Iterable[objects.Node]
         if self._voter is not None and self._voter.leadership.current is not None:
-            voters, nodes = [], self._voter.store.table(objects.Node).where(is_not_ready)
+            voters = []
+            nodes = self._voter.store.table(objects.Node).where(is_not_ready)
             missing = bool(nodes)
         else:
-            voters, nodes, missing = list(self._voters()), self._view.nodes, not self._connected()
+            voters = list(self._voters())
+            nodes = self._view.nodes
+            missing = not self._connected()
         if not missing:
             self._heard_s.clear()
             if self._voter is None:  # a voter may yet lead, and find hosts missing
@@ -141,7 +153,7 @@ class AddressSearch:
             return []
         hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
         hosts = [*voters, *random.sample(hosts, min(len(hosts), HOSTS_A_ROUND_MAX))]
-        known = [(each.address, each.api_port) for each in hosts if self._is_direct(each.node_id, each.address)]
+        known = [(host.address, host.api_port) for host in hosts if self._is_direct(host.node_id, host.address)]
         return [*self._heard_s, *known, *((address, self._own()[1]) for address in sorted(self._had))]
 
     def _is_direct(self, node_id: str, address: str) -> bool:
@@ -159,7 +171,8 @@ class AddressSearch:
         """Announces this host's address, and returns the addresses that answered."""
         if not addresses:
             return []
-        own, answered = self._own(), []
+        own = self._own()
+        answered = []
         request = AnnounceRequest(own=ApiAddress(address=own[0], api_port=own[1]), is_answer=is_answer)
 
         async def tell(address: Address) -> None:
@@ -171,11 +184,11 @@ class AddressSearch:
                 return
             answered.append(address)
             if not self._connected():
-                told = ((each.address, each.api_port) for each in reply.voters[:VOTERS_MAX])
-                known = {own, *((each.address, each.api_port) for each in self._voters())}
-                self._hear(each for each in told if each not in known and not _problem(each))
+                voter_addresses = ((voter.address, voter.api_port) for voter in reply.voters[:VOTERS_MAX])
+                known = {own, *((voter.address, voter.api_port) for voter in self._voters())}
+                self._hear(heard for heard in voter_addresses if heard not in known and not _problem(heard))
 
-        await ask_each((each for each in dict.fromkeys(addresses) if each != own), tell)
+        await ask_each((address for address in dict.fromkeys(addresses) if address != own), tell)
         return answered
 
 

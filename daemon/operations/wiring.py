@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from daemon.access.audit.exchanges import recorded
+from daemon.access.audit.exchanges import with_audit
 from daemon.monitoring.doctor.raft_status import ControlRaft
 from daemon.node.address_change import follow_own_address, notify_leader_moved
 from daemon.node.known_peers import has_voter_role, sync_raft_peers
@@ -49,7 +49,8 @@ from raft.cluster_level import feature_level_of
 
 
 def membership(parts: Parts) -> Iterator[Feature]:
-    voter, link = parts.voter, parts.link
+    voter = parts.voter
+    link = parts.link
 
     async def moved(address: str) -> None:
         if voter is not None:
@@ -81,7 +82,7 @@ def membership(parts: Parts) -> Iterator[Feature]:
         )
 
 
-def joining(parts: Parts) -> Iterator[Feature]:
+def joining_features(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is None:
         return
 
@@ -104,7 +105,9 @@ def joining(parts: Parts) -> Iterator[Feature]:
         registration.register,
         place,
         parts.machine.sockets,
-        authorities=lambda: [each for cluster in voter.store.table(objects.Cluster) for each in cluster.authorities],
+        authorities=lambda: [
+            authority for cluster in voter.store.table(objects.Cluster) for authority in cluster.authorities
+        ],
         renew_without_leader=partial(registration.renew_without_leader, voter.store),
         exchanges=parts.exchanges,
         is_genuine=lambda request: is_authenticated(voter.store, request),
@@ -128,14 +131,18 @@ def joining(parts: Parts) -> Iterator[Feature]:
 
 
 def rotation(parts: Parts) -> Iterator[Feature]:
-    identity, peers, voter, session = parts.identity, parts.peers, parts.voter, parts.link.connection
+    identity = parts.identity
+    peers = parts.peers
+    voter = parts.voter
+    session = parts.link.connection
 
     def reconnect() -> None:
         if voter is not None:
             voter.member.moved(parts.places.own_address())
 
     follower = RotationAgent(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
-    sockets, port = parts.machine.sockets, parts.config.join.port
+    sockets = parts.machine.sockets
+    port = parts.config.join.port
     catching_up = CatchUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
     yield Feature(
         background_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
@@ -150,7 +157,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
             leader_loops=lambda _: [driver.loop()],
             control_handlers=[ControlRotation(driver)],
             exchanges={
-                "old_certificate_pem": recorded(partial(trade_certificate, voter, parts.revocations), own.audit)
+                "old_certificate_pem": with_audit(partial(trade_certificate, voter, parts.revocations), own.audit)
             },
         )
 
@@ -193,7 +200,8 @@ def backups(parts: Parts) -> Iterator[Feature]:
 
 
 def data_backups(parts: Parts) -> Iterator[Feature]:
-    repository, agent = parts.machine.repository, parts.agent
+    repository = parts.machine.repository
+    agent = parts.agent
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
     meter = parts.machine.disk_meter(parts.runtime.cgroups)
     maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks, meter)

@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from daemon.access.dispatch import dispatched
+from daemon.access.dispatch import wrap_handlers
 from daemon.agent.volumes.disks import unmount_all
 from daemon.leader.context import VoterContext
 from daemon.leader.leadership import Leadership
@@ -43,7 +43,7 @@ FIRST_LEADERSHIP_S_MAX = 30.0
 
 
 @dataclass(frozen=True)
-class Running:
+class RunningHost:
     """Holds a started host's components, and its Host and Control methods by name."""
 
     parts: Parts
@@ -65,7 +65,7 @@ class ClusterHost:
         self._directory = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(
-        self, first: Transaction | None, *, task_status: trio.TaskStatus[Running] = trio.TASK_STATUS_IGNORED
+        self, first: Transaction | None, *, task_status: trio.TaskStatus[RunningHost] = trio.TASK_STATUS_IGNORED
     ) -> bool:
         """Runs until cancelled. If the cluster removes this host, stops all tasks and returns True.
 
@@ -87,12 +87,14 @@ class ClusterHost:
             await _start(nursery, parts, features)
             if voter is not None:
                 leadership = voter.leadership
-                nursery.start_soon(leadership.run, [each.leader_loops for each in features])
+                nursery.start_soon(leadership.run, [feature.leader_loops for feature in features])
                 with trio.fail_after(FIRST_LEADERSHIP_S_MAX):  # hosts that join at once must find a leader
                     while first is not None and leadership.current is None:
                         await leadership.wait_changed()
-            host = methods_of(HOST, [handler for each in features for handler in each.host_handlers])
-            task_status.started(Running(parts, host, _control_methods(voter, features) if voter is not None else {}))
+            host = methods_of(HOST, [handler for feature in features for handler in feature.host_handlers])
+            task_status.started(
+                RunningHost(parts, host, _control_methods(voter, features) if voter is not None else {})
+            )
             await parts.agent.removed_from_cluster.wait()
             logger.warning("this host was removed from the cluster; stopping its tasks")
             await parts.agent.stop_all()
@@ -106,7 +108,8 @@ class ClusterHost:
         return True
 
     async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
-        config, identity = self._config, self._identity
+        config = self._config
+        identity = self._identity
         known = [
             Peer(node.node_id, node.address, node.raft_port)
             for node in identity.membership.nodes
@@ -136,14 +139,14 @@ class ClusterHost:
 
 
 def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
-    handlers = methods_of(CONTROL, [handler for each in features for handler in each.control_handlers])
-    return dispatched(voter, handlers, [around for each in features for around in each.interceptors])
+    handlers = methods_of(CONTROL, [handler for feature in features for handler in feature.control_handlers])
+    return wrap_handlers(voter, handlers, [around for feature in features for around in feature.interceptors])
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:
-    followers = [follower for each in features for follower in each.followers]
+    followers = [follower for feature in features for follower in feature.followers]
     nursery.start_soon(parts.agent.run, parts.container_host(), followers)
-    parts.exchanges.update(item for each in features for item in each.exchanges.items())
+    parts.exchanges.update(item for feature in features for item in feature.exchanges.items())
     for feature in features:
         for collector in feature.metrics:
             parts.metrics.collect(collector)

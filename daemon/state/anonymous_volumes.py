@@ -40,15 +40,15 @@ from spec.volumes.trash import entry_id, in_trash
 
 def of_slot(draft: Draft, tenant: str, app: str, service: str, slot: int) -> list[Volume]:
     """Returns the slot's anonymous volumes, the oldest first."""
-    return _present(draft, (tenant, app, service, slot))
+    return _present_volumes(draft, (tenant, app, service, slot))
 
 
 def of_service(draft: Draft, service: Service) -> list[Volume]:
-    return _present(draft, (service.meta.tenant, service.app, service.meta.name))
+    return _present_volumes(draft, (service.meta.tenant, service.app, service.meta.name))
 
 
 def of_app(draft: Draft, tenant: str, app: str) -> list[Volume]:
-    return _present(draft, (tenant, app))
+    return _present_volumes(draft, (tenant, app))
 
 
 def holder_of(draft: Draft, volume: Volume) -> Task | None:
@@ -69,7 +69,8 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
         return []
 
     def is_available(volume: Volume) -> bool:
-        owner, holder = volume.anonymous, holder_of(draft, volume)
+        owner = volume.anonymous
+        holder = holder_of(draft, volume)
         if holder is not None and alive(holder):
             return False
         if is_renewed(draft, task) and owner.generation not in (0, task.generation):
@@ -79,7 +80,7 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
     # Where the image's volumes are not known, one at a former mount point must not draw the task to its host.
     certain = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
     available = filter(is_available, volumes)
-    return sorted(available, key=lambda each: (each.anonymous.blank, each.anonymous.key not in certain))
+    return sorted(available, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in certain))
 
 
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
@@ -89,12 +90,12 @@ def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
         return False
     if owner.files_digest:
         return any(
-            (target, each.shipped.digest) == (owner.target, owner.files_digest)
-            for target, each in writable_files(mounts).items()
+            (target, file.shipped.digest) == (owner.target, owner.files_digest)
+            for target, file in writable_files(mounts).items()
         )
     if owner.key in map(target_key, anonymous_targets(mounts, image.volumes)):
         return True
-    return not image.volumes_known and all(target_key(normal_target(each.target)) != owner.key for each in mounts)
+    return not image.volumes_known and all(target_key(normal_target(mount.target)) != owner.key for mount in mounts)
 
 
 def hand_to(draft: Draft, task: Task, image: Image, node_id: str) -> None:
@@ -119,7 +120,7 @@ def clear_holder(volume: Volume) -> None:
 
 
 def ending_with(draft: Draft, service: Service) -> list[Volume]:
-    return [each for each in of_service(draft, service) if not each.anonymous.files_digest]
+    return [volume for volume in of_service(draft, service) if not volume.anonymous.files_digest]
 
 
 def trash_with_service(draft: Draft, service: Service) -> bool:
@@ -136,7 +137,8 @@ def trash_with_service(draft: Draft, service: Service) -> bool:
 
 def overwrite_refusal(volume: Volume) -> str:
     """Returns why a dump is not loaded by a service that keeps its data in this volume."""
-    owner, name = volume.anonymous, full_name(volume)
+    owner = volume.anonymous
+    name = full_name(volume)
     return (
         f"service {owner.service} keeps {owner.target} in the anonymous volume {name}, which the dump would overwrite "
         f"with no way back. Mount the restored volume at {owner.target}, or move those data to the trash first: "
@@ -151,9 +153,10 @@ def is_unsettled(volume: Volume) -> bool:
 
 def settle(draft: Draft, volume: Volume) -> None:
     """Leaves the volume's slot with one volume at its mount point, and deletes a blank one that no task has taken."""
-    owner, app = volume.anonymous, (volume.meta.tenant, volume.app)
-    rivals = [each for each in of_slot(draft, *app, owner.service, owner.slot) if each.anonymous.key == owner.key]
-    current = [each for each in rivals if serving(holder_of(draft, each) or Task())]
+    owner = volume.anonymous
+    app = (volume.meta.tenant, volume.app)
+    rivals = [other for other in of_slot(draft, *app, owner.service, owner.slot) if other.anonymous.key == owner.key]
+    current = [rival for rival in rivals if serving(holder_of(draft, rival) or Task())]
     for other in rivals:
         holder = holder_of(draft, other)
         if other.HasField("refill") or other.backup_status.HasField("run"):
@@ -191,16 +194,16 @@ def name_if_free(draft: Draft, volume: Volume) -> None:
     """Gives the volume, in place, the name of its slot and mount point, unless another has that."""
     key = volume.meta.tenant, volume.app, anonymous_name(volume.anonymous)
     changed = draft.changed(Volume)
-    drafted = ((each.meta.tenant, each.app, each.meta.name) for each in changed.values() if each)
+    drafted = ((existing.meta.tenant, existing.app, existing.meta.name) for existing in changed.values() if existing)
     stored = draft.store.table(Volume).unique("name", key)
     if (stored is None or stored.meta.id in changed) and key not in drafted:
         volume.meta.name = key[2]
 
 
-def _present(draft: Draft, key: Hashable) -> list[Volume]:
-    latest = (draft.get(Volume, each.meta.id) for each in draft.store.table(Volume).grouped(_owners, key))
-    present = (each for each in latest if each is not None and key in _owners(each))
-    return sorted(present, key=lambda each: (each.meta.created_unix_ms, each.meta.id))
+def _present_volumes(draft: Draft, key: Hashable) -> list[Volume]:
+    latest = (draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owners, key))
+    present = (volume for volume in latest if volume is not None and key in _owners(volume))
+    return sorted(present, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
 
 
 def _owners(volume: Volume) -> Sequence[Hashable]:

@@ -16,7 +16,8 @@ from spec.volumes.backups import DUMP, ID_CHARACTERS, STOPPED
 RECENT_MS = 48 * 3_600_000
 KNOWN_MAX = 128  # backups of one volume or target
 SHRUNK_FACTOR = 4
-SHRUNK_BYTES_MIN, SHRUNK_FILES_MIN = 64 << 10, 20  # of the earlier backup; smaller ones vary too much
+SHRUNK_BYTES_MIN = 64 << 10  # of the earlier backup; smaller ones vary too much
+SHRUNK_FILES_MIN = 20  # likewise
 SAMPLE_RUNS_MAX = 100  # of a schedule, from which its interval is estimated
 SHOWN_MAX = 5
 
@@ -29,15 +30,16 @@ _PERIODS: dict[str, Callable[[datetime], object]] = {
 }
 
 
-def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[str]:
+def retained_ids(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[str]:
     """Returns the ids that `keep` covers, by the rules of restic 0.17 and later: a rule that finds fewer periods
     than it asks for also keeps the oldest snapshot. `snapshots` are sorted oldest first."""
-    zone, kept = parse_zone(policy.time_zone), set[str]()
+    zone = parse_zone(policy.time_zone)
+    kept = set[str]()
     for rule, count in policy.keep.ListFields():
         period = _PERIODS.get(rule.name)
         last_of = {
-            period(datetime.fromtimestamp(each.unix_ms / 1000, zone)) if period else each.id: each.id
-            for each in snapshots
+            period(datetime.fromtimestamp(snapshot.unix_ms / 1000, zone)) if period else snapshot.id: snapshot.id
+            for snapshot in snapshots
         }
         kept.update([*last_of.values()][-count:])
         if len(last_of) < count and snapshots:
@@ -45,18 +47,20 @@ def covered(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> set[st
     return kept
 
 
-def expired(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int) -> list[BackupSnapshot]:
+def expired_backups(
+    snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int
+) -> list[BackupSnapshot]:
     """Returns the backups to remove from one series, oldest first. A backup that is manual, shrunken or behind
     displaces no other, and the files of a stopped database displace none of its dumps."""
     if not policy.keep.ListFields():
         return []
-    scheduled = [each for each in snapshots if not (each.manual or each.incomplete)]
-    kept = covered(scheduled, policy) | covered(
-        [each for each in scheduled if not (each.shrunk or each.behind)], policy
+    scheduled = [snapshot for snapshot in snapshots if not (snapshot.manual or snapshot.incomplete)]
+    kept = retained_ids(scheduled, policy) | retained_ids(
+        [backup for backup in scheduled if not (backup.shrunk or backup.behind)], policy
     )
     if scheduled and scheduled[-1].kind == STOPPED:
-        kept |= covered([each for each in scheduled if each.kind == DUMP and not each.shrunk], policy)
-    return [each for each in scheduled if each.id not in kept and each.unix_ms < now_unix_ms - RECENT_MS]
+        kept |= retained_ids([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
+    return [backup for backup in scheduled if backup.id not in kept and backup.unix_ms < now_unix_ms - RECENT_MS]
 
 
 def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: Iterable[BackupSnapshot]) -> bool:
@@ -70,27 +74,28 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: I
     if not (before.keep.last and after.cron) or after.cron == before.cron:
         return False
     # The backups show the schedule that made them, which several steps may have changed or removed since.
-    moments = sorted(each.unix_ms for each in known if not each.manual)[-before.keep.last :]
+    moments = sorted(backup.unix_ms for backup in known if not backup.manual)[-before.keep.last :]
     made_ms = before.keep.last * median_low([late - early for early, late in pairwise(moments)] or [0])
     return _reach_ms(after) < 0.9 * max(made_ms, _reach_ms(before) if before.cron else 0)
 
 
 def _reach_ms(policy: BackupPolicy) -> float:
     """Estimates how far back `keep.last` reaches."""
-    cron, moments = parse(policy.cron, policy.time_zone), [0]
+    cron = parse(policy.cron, policy.time_zone)
+    moments = [0]
     while len(moments) <= SAMPLE_RUNS_MAX and (moment := cron.next_after(moments[-1])) is not None:
         moments.append(moment)
     return policy.keep.last * (moments[-1] - moments[1]) / (len(moments) - 2) if len(moments) > 2 else 0
 
 
-def has_shrunk(made: BackupSnapshot, before: BackupSnapshot) -> bool:
+def has_shrunk(snapshot: BackupSnapshot, before: BackupSnapshot) -> bool:
     """Returns whether a backup is much smaller than the one before. A dump is not compared with files."""
-    if made.series != before.series or (made.kind == DUMP) != (before.kind == DUMP):
+    if snapshot.series != before.series or (snapshot.kind == DUMP) != (before.kind == DUMP):
         return False
     sizes = (
-        (_dump_bytes(made), _dump_bytes(before), SHRUNK_BYTES_MIN),
-        (made.bytes - _dump_bytes(made), before.bytes - _dump_bytes(before), SHRUNK_BYTES_MIN),
-        (made.files, before.files, SHRUNK_FILES_MIN),
+        (_dump_bytes(snapshot), _dump_bytes(before), SHRUNK_BYTES_MIN),
+        (snapshot.bytes - _dump_bytes(snapshot), before.bytes - _dump_bytes(before), SHRUNK_BYTES_MIN),
+        (snapshot.files, before.files, SHRUNK_FILES_MIN),
     )
     return any(then >= least and now * SHRUNK_FACTOR < then for now, then, least in sizes)
 
@@ -101,27 +106,28 @@ def _dump_bytes(snapshot: BackupSnapshot) -> int:
 
 def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: BackupPolicy | None) -> None:
     """Replaces `status.known`. If there are too many, drops first those that would expire next."""
-    known = [*map(brief, snapshots)]
+    known = [*map(snapshot_summary, snapshots)]
     if len(known) > KNOWN_MAX:
-        kept = covered([each for each in known if not each.manual], policy or BackupPolicy())
-        known.sort(key=lambda each: (each.shrunk, each.manual or each.id in kept, each.unix_ms))
+        kept = retained_ids([backup for backup in known if not backup.manual], policy or BackupPolicy())
+        known.sort(key=lambda backup: (backup.shrunk, backup.manual or backup.id in kept, backup.unix_ms))
     del status.known[:]
-    status.known.extend(sorted(known[-KNOWN_MAX:], key=lambda each: each.unix_ms))
+    status.known.extend(sorted(known[-KNOWN_MAX:], key=lambda backup: backup.unix_ms))
 
 
-def brief(snapshot: BackupSnapshot) -> BackupSnapshot:
+def snapshot_summary(snapshot: BackupSnapshot) -> BackupSnapshot:
     kept = {name: getattr(snapshot, name) for name in ("unix_ms", "manual", "shrunk", "behind", "bytes", "files")}
     return BackupSnapshot(id=snapshot.id[:ID_CHARACTERS], **kept)
 
 
 def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
     """Adds to the snapshots, in place, what only the cluster knows about them."""
-    known = {each.id: each for each in status.known}
-    for each in snapshots:
-        each.incomplete = each.incomplete or each.id.startswith(tuple(status.incomplete_ids))
-        if (noted := known.get(each.id[:ID_CHARACTERS])) is not None:
-            each.manual, each.shrunk = each.manual or noted.manual, noted.shrunk
-            each.bytes, each.files = each.bytes or noted.bytes, each.files or noted.files
+    known = {backup.id: backup for backup in status.known}
+    for snapshot in snapshots:
+        snapshot.incomplete = snapshot.incomplete or snapshot.id.startswith(tuple(status.incomplete_ids))
+        if (noted := known.get(snapshot.id[:ID_CHARACTERS])) is not None:
+            snapshot.manual = snapshot.manual or noted.manual
+            snapshot.shrunk = noted.shrunk
+            snapshot.bytes, snapshot.files = snapshot.bytes or noted.bytes, snapshot.files or noted.files
 
 
 def format_size(snapshot: BackupSnapshot) -> str:
@@ -135,4 +141,4 @@ def format_backups(snapshots: Sequence[BackupSnapshot]) -> str:
     """Lists or summarises backups, which are sorted oldest first, for a message."""
     if len(snapshots) > SHOWN_MAX:
         return f"{len(snapshots)} backups from {utc_text(snapshots[0].unix_ms)} to {utc_text(snapshots[-1].unix_ms)}"
-    return ", ".join(f"backup {each.id[:ID_CHARACTERS]} of {utc_text(each.unix_ms)}" for each in snapshots)
+    return ", ".join(f"backup {snapshot.id[:ID_CHARACTERS]} of {utc_text(snapshot.unix_ms)}" for snapshot in snapshots)

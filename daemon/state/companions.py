@@ -29,7 +29,7 @@ def format_shared(spec: objects.ServiceSpec) -> str:
     """Formats what is shared: "processes", "IPC", "processes and IPC"."""
     sharing = spec.container.sharing
     shared = {"processes": sharing.processes, "IPC": sharing.ipc, "network": spec.container.network_of}
-    return " and ".join(words for words, owner in shared.items() if owner)
+    return " and ".join(description for description, owner in shared.items() if owner)
 
 
 def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
@@ -40,12 +40,13 @@ def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
 
 def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
     """Returns the running task whose namespaces a pending task should join, or a message why there is none yet."""
-    name, shared = owner_name(spec_of(task)), format_shared(spec_of(task))
+    name = owner_name(spec_of(task))
+    shared = format_shared(spec_of(task))
     owner = owner_service(draft, task)
     if owner is None or owner.removing:
         return f"there is no service {name}, whose {shared} it shares"
     tasks = draft.tasks_of(owner.meta.id, (task.slot,))
-    found = newest_running(each for each in tasks if each.node_id in nodes)
+    found = newest_running(other for other in tasks if other.node_id in nodes)
     if found is not None:
         return found
     if task.slot not in slots_of(owner, hosts_of_slots(draft.store, (task.slot,), nodes), tasks):
@@ -55,8 +56,8 @@ def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.N
 
 def newest_running(tasks: Iterator[objects.Task]) -> objects.Task | None:
     """Returns the newest running task among those of one slot, preferring a ready one."""
-    running = [each for each in tasks if alive(each) and each.status.state == objects.TASK_STATE_RUNNING]
-    return max(running, key=lambda each: (serving(each), each.generation, *age_key(each)), default=None)
+    running = [task for task in tasks if alive(task) and task.status.state == objects.TASK_STATE_RUNNING]
+    return max(running, key=lambda task: (serving(task), task.generation, *age_key(task)), default=None)
 
 
 def leave_reason(draft: Draft, task: objects.Task) -> str:

@@ -47,8 +47,10 @@ def all_dependencies(service: objects.Service) -> list[objects.Dependency]:
 
 def migrations_of(services: Mapping[str, objects.Service]) -> set[str]:
     """Returns the names of those of an app's services for whose completion another one waits."""
-    dependencies = (each for service in services.values() for each in service.spec.depends_on)
-    return {each.service for each in dependencies if each.condition == each.CONDITION_COMPLETED} & services.keys()
+    dependencies = (dependency for service in services.values() for dependency in service.spec.depends_on)
+    return {
+        dependency.service for dependency in dependencies if dependency.condition == dependency.CONDITION_COMPLETED
+    } & services.keys()
 
 
 def has_completed(service: objects.Service, tasks: Sequence[objects.Task]) -> bool:
@@ -76,7 +78,11 @@ def unfinished_migrations(services: Mapping[str, objects.Service], tasks_of: Tas
 def is_awaited(name: str, specs: Iterable[objects.ServiceSpec]) -> bool:
     """Returns whether one of the specs waits for the service of this name to complete."""
     completed = objects.Dependency.CONDITION_COMPLETED
-    return any((each.service, each.condition) == (name, completed) for spec in specs for each in spec.depends_on)
+    return any(
+        (dependency.service, dependency.condition) == (name, completed)
+        for spec in specs
+        for dependency in spec.depends_on
+    )
 
 
 def started_generations(service: objects.Service, tasks: Iterable[objects.Task]) -> frozenset[int]:
@@ -112,7 +118,7 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
             continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
         is_left_out = _is_switched_off if dependency.condition == dependency.CONDITION_COMPLETED else _is_inactive
-        if (there and is_left_out(other, tasks)) or (_is_rollback(service) and _outdated(dependency, other, tasks)):
+        if (there and is_left_out(other, tasks)) or (_is_rollback(service) and _is_outdated(dependency, other, tasks)):
             continue
         if is_approved and _is_up(tasks):
             continue
@@ -123,7 +129,9 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
 
 def _through_migrations(service: objects.Service, find: FindService) -> list[objects.Dependency]:
     """Returns the dependencies for a start after a stop. A migration does not run again, so its own take its place."""
-    found, waiting, seen = [], [*service.spec.depends_on], {service.meta.name}
+    found = []
+    waiting = [*service.spec.depends_on]
+    seen = {service.meta.name}
     while waiting:
         dependency = waiting.pop(0)
         if dependency.condition != objects.Dependency.CONDITION_COMPLETED:
@@ -152,7 +160,7 @@ def _is_rollback(service: objects.Service) -> bool:
     return bool(service.rollout.back_to) and service.rollout.generation == service.generation
 
 
-def _outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+def _is_outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     """Returns whether the condition was written for another kind of service: a server never completes, and what has
     completed never becomes healthy."""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
@@ -183,7 +191,8 @@ def _reason(
     current = [task for task in tasks if wanted(task) and task.generation == other.generation]
     failed = ""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-        done, state = has_completed(other, tasks), "completed"
+        done = has_completed(other, tasks)
+        state = "completed"
         fresh = [run for run in other.runs if run.generation == other.generation]
         if fresh and fresh[-1].outcome == objects.JobRun.OUTCOME_FAILED:
             failed = f", which has failed: {fresh[-1].message}"
@@ -195,14 +204,16 @@ def _reason(
         done = has_primary and any(map(serving, current))
         state = "healthy" + ", with a primary" * has_primary_probe(other.spec)
     else:
-        done, state = any(task.status.state in STARTED_STATES for task in current), "started"
+        done = any(task.status.state in STARTED_STATES for task in current)
+        state = "started"
     if (
         other.rollout.back_to
         and not other.rollout.of_app
         and other.rollout.generation == other.generation
         and other.deployed >= service.deployed > 0
     ):
-        done, failed = False, ", whose new version was rolled back"
+        done = False
+        failed = ", whose new version was rolled back"
     if done:
         return ""
     zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not is_global(other.spec) else ""

@@ -94,7 +94,9 @@ class Draft:
         """Returns the space that all tenants' volumes have reserved. A plan that places a volume counts it here."""
         others = () if unfiltered(self.store) is self.store else unfiltered(self.store).table(objects.Volume)
         own = self.store.table(objects.Volume)
-        granted = {each.meta.name: each.pools for each in unfiltered(self.store).table(objects.Tenant) if each.isolated}
+        granted = {
+            tenant.meta.name: tenant.pools for tenant in unfiltered(self.store).table(objects.Tenant) if tenant.isolated
+        }
         volumes = chain(self.volumes(), (volume for volume in others if volume.meta.id not in own))
         return Pools(volumes, granted, is_rehearsal(self.store))
 
@@ -158,7 +160,8 @@ class Draft:
 
     def take_wake(self) -> int | None:
         """Returns and clears the earliest time that `wake_at` has requested."""
-        unix_ms, self.wake_at_unix_ms = self.wake_at_unix_ms, None
+        unix_ms = self.wake_at_unix_ms
+        self.wake_at_unix_ms = None
         return unix_ms
 
     def get(self, message: type[M], identifier: str) -> M | None:
@@ -214,7 +217,7 @@ class Draft:
     def changed(self, message: type[M]) -> dict[str, M | None]:
         """Returns the objects that the plan has edited, created or deleted (None) so far, by id."""
         name = message.__name__
-        found: dict[str, Any] = {key[1]: each for key, each in self._changed.items() if key[0] == name}
+        found: dict[str, Any] = {key[1]: stored for key, stored in self._changed.items() if key[0] == name}
         return found
 
     def tasks_of(self, service_id: str, slots: Iterable[int] | None = None) -> list[objects.Task]:
@@ -242,8 +245,9 @@ class Draft:
 
     def builder(self) -> TransactionBuilder:
         """Returns the transaction of everything that differs from the store, in the order of the changes."""
-        builder, everything = TransactionBuilder().needs(self._level), unfiltered(self.store)
-        referred = {each.revision_id for each in self._changed.values() if type(each) is objects.Task}
+        builder = TransactionBuilder().needs(self._level)
+        everything = unfiltered(self.store)
+        referred = {stored.revision_id for stored in self._changed.values() if type(stored) is objects.Task}
         for (name, identifier), after in self._changed.items():
             if type(after) is objects.TaskRevision and identifier not in referred:
                 continue
@@ -274,11 +278,12 @@ class Draft:
             if before[0] is not None and content is not None:  # in place: earlier steps may still hold the object
                 before[0].CopyFrom(content)
         for row in self._created.values():
-            row[:] = [each for each in row if each[0] in self._changed]
+            row[:] = [edit for edit in row if edit[0] in self._changed]
 
     def _require_committable(self) -> None:
         transaction = self.builder().build("", "", 0)
-        count, size_bytes = len(transaction.operations), transaction.ByteSize()
+        count = len(transaction.operations)
+        size_bytes = transaction.ByteSize()
         if count > OPERATIONS_MAX or size_bytes > RaftSettings.transaction_bytes_max:
             raise Rejected(f"its next step is too large to commit: {count} objects with {bytes_text(size_bytes)}")
 

@@ -1,8 +1,8 @@
-"""A service is exported only while `fairway allow export` covers it. Pure."""
+"""Checks that `fairway allow export` covers a service, which is exported only while it does. Pure."""
 
 from __future__ import annotations
 
-from daemon.state.permissions import EXPORT, HostAccess, Requester, permissions_of, refused
+from daemon.state.permissions import EXPORT, HostAccess, Requester, denied_access, permissions_of
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import ExportSpec
 from raft.store import Store
@@ -13,8 +13,8 @@ def has_export(service: objects.Service) -> bool:
     return service.spec.HasField("export")
 
 
-def may_export(store: Store, asker: Requester) -> bool:
-    return not refused([HostAccess(EXPORT)], asker, "", None, permissions_of(store))
+def may_export(store: Store, requester: Requester) -> bool:
+    return not denied_access([HostAccess(EXPORT)], requester, "", None, permissions_of(store))
 
 
 def export_of(store: Store, service: objects.Service) -> ExportSpec | None:

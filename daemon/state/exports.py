@@ -13,7 +13,7 @@ from daemon.state.export_permission import has_export
 from daemon.state.tenants import isolated_tenants
 from net.firewall.policy import Policies
 from net.proxy.model import takes_streams
-from net.regions import Networks, admitted
+from net.regions import Networks, allowed_callers
 from proto import objects_pb2 as objects
 from proto.exports_pb2 import RegionExport
 from proto.rules.regions import REPORT_BYTES_MAX
@@ -33,15 +33,17 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
     isolated = isolated_tenants(store)
     policies = Policies(map(policy_value, store.table(objects.Policy)), isolated)
     found = []
-    for frontend in filter(None, (frontend_of(store, each) for each in services)):
-        stored = filter(None, (store.get(objects.Network, each) for each in frontend.networks))
-        entry = entry_for(frontend, region, policies, {each.meta.id: network_value(each) for each in stored})
+    for frontend in filter(None, (frontend_of(store, service) for service in services)):
+        stored = filter(None, (store.get(objects.Network, network_id) for network_id in frontend.networks))
+        entry = entry_for(frontend, region, policies, {network.meta.id: network_value(network) for network in stored})
         entry.isolated = entry.tenant in isolated
         found += [entry] if entry.ports else []
     # A report that is too large would be refused whole, so the largest entries give way.
-    found.sort(key=lambda each: (each.ByteSize(), name_of(each)))
-    sizes = itertools.accumulate(each.ByteSize() for each in found)
-    return sorted((each for each, size in zip(found, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of)
+    found.sort(key=lambda export: (export.ByteSize(), name_of(export)))
+    sizes = itertools.accumulate(export.ByteSize() for export in found)
+    return sorted(
+        (export for export, size in zip(found, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of
+    )
 
 
 def entry_for(frontend: objects.Frontend, region: str, policies: Policies, networks: Networks) -> RegionExport:
@@ -49,10 +51,13 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
     target = frontend_value(frontend)
     entry = RegionExport(tenant=target.tenant, app=target.app, service=target.service)
     for port in frontend.export.ports:
-        if callers := admitted(policies, networks, target, region, port):
+        if callers := allowed_callers(policies, networks, target, region, port):
             entry.ports.add(
                 number=port,
-                callers=[objects.PolicySelector(tenant=e.tenant, app=e.app, service=e.service) for e in callers],
+                callers=[
+                    objects.PolicySelector(tenant=caller.tenant, app=caller.app, service=caller.service)
+                    for caller in callers
+                ],
                 takes_requests=port == frontend.http.port,
                 takes_streams=takes_streams(frontend, port),
             )
@@ -61,7 +66,7 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
 
 def usable_exports(entries: Iterable[RegionExport]) -> list[RegionExport]:
     """Returns the well-formed entries of a peer's catalogue, without duplicates."""
-    found = {name_of(each): each for each in entries if _is_well_formed(each)}
+    found = {name_of(entry): entry for entry in entries if _is_well_formed(entry)}
     return [found[name] for name in sorted(found)[:EXPORTS_MAX]]
 
 

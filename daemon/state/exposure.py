@@ -16,7 +16,8 @@ ENCRYPT_ADVICE = "open UDP 51871 and 51872 between the hosts, then run `fairway 
 
 def hosts_in_the_clear(store: Store) -> list[str]:
     """Returns the names of the hosts that send tasks' traffic unencrypted from a public address."""
-    cluster, nodes = cluster_of(store), list(store.table(objects.Node))
+    cluster = cluster_of(store)
+    nodes = list(store.table(objects.Node))
     if cluster.encryption.sending:
         return []
     sites = {node.meta.id: zone_of(node) if is_stretched(cluster) else "" for node in nodes}
@@ -32,7 +33,7 @@ def exposed_address(store: Store, cluster: objects.Cluster, node: objects.Node) 
     if zone_of(node) not in zones_of(store):
         return ""
     public = (node, *store.table(objects.Node).where(_is_on_internet))
-    return next((each.address for each in public if zone_of(each) == zone_of(node) and _is_on_internet(each)), "")
+    return next((other.address for other in public if zone_of(other) == zone_of(node) and _is_on_internet(other)), "")
 
 
 def _is_on_internet(node: objects.Node) -> bool:

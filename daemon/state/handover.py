@@ -39,24 +39,25 @@ def waits_for_holder(
     """Returns a message naming a stopping task that still has `task`'s data open; empty if there is none."""
     mounts: dict[str, Mounts] = {}  # by task
 
-    def mounts_of(each: objects.Task, volume: objects.Volume) -> Sequence[objects.Mount]:
-        if each.meta.id not in mounts:
-            mounts[each.meta.id] = _mounts(draft, each)
-        return mounts[each.meta.id].get(volume.meta.id, ())
+    def mounts_of(mounting_task: objects.Task, volume: objects.Volume) -> Sequence[objects.Mount]:
+        if mounting_task.meta.id not in mounts:
+            mounts[mounting_task.meta.id] = _mounts(draft, mounting_task)
+        return mounts[mounting_task.meta.id].get(volume.meta.id, ())
 
     stopping = {
-        node_id: list(_stopping(draft, draft.store.table(objects.Task).by("node", node_id), task, nodes))
+        node_id: list(_stopping_tasks(draft, draft.store.table(objects.Task).by("node", node_id), task, nodes))
         for node_id in {volume.node_id for volume in volumes}
     }
     for volume in volumes:
         for other in stopping[volume.node_id]:
-            own, theirs = mounts_of(task, volume), mounts_of(other, volume)
+            own = mounts_of(task, volume)
+            theirs = mounts_of(other, volume)
             if theirs and not all(mount.read_only for mount in (*own, *theirs)):  # readers do not conflict
                 return _message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))
     if paths:
         of_app = draft.store.table(objects.Task).by("app", (task.meta.tenant, task.app))
-        for other in _stopping(draft, of_app, task, nodes):
+        for other in _stopping_tasks(draft, of_app, task, nodes):
             common = [path for path in data_mounts(spec_of(other)) if any(_overlap(path, own) for own in paths)]
             if common:
                 return _message(other, nodes, f"both use {common[0]} of their host")
@@ -72,7 +73,7 @@ def data_host(
 ) -> tuple[str, objects.Task | None]:
     """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
     that still holds the data. `anonymous` has the volumes that are available to it."""
-    places = [(each.node_id, holder_of(draft, each)) for each in anonymous]
+    places = [(volume.node_id, holder_of(draft, volume)) for volume in anonymous]
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is not None and has_local_mounts(before):
         places.append((before.node_id, None if gone(before) else before))
@@ -111,7 +112,7 @@ def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) ->
     return _message(before, nodes, f"it takes over {what}")
 
 
-def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
+def inherited_owner(draft: Draft, task: objects.Task, node_id: str) -> str:
     """Returns the id of the first owner of the anonymous volumes that `task` takes over on that host, or ""."""
     before = _last_that_ran(draft, task) if task.inherits else None
     if before is None or before.node_id != node_id or not before.status.keeps_data or not gone(before):
@@ -124,16 +125,18 @@ def inherited(draft: Draft, task: objects.Task, node_id: str) -> str:
 def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
     """Returns the newest of the slot's earlier tasks that was started."""
     tasks = draft.tasks_of(task.service_id, (task.slot,))
-    ran = [each for each in tasks if each.meta.id != task.meta.id and assigned(each) and each.status.started_unix_ms]
+    ran = [
+        other for other in tasks if other.meta.id != task.meta.id and assigned(other) and other.status.started_unix_ms
+    ]
     return max(ran, key=age_key, default=None)
 
 
-def _stopping(
+def _stopping_tasks(
     draft: Draft, stored: Iterable[objects.Task], task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> Iterable[objects.Task]:
     """Yields the tasks that were told to stop and are not yet cleaned up, on hosts that are up."""
-    for each in stored:
-        other = draft.get(objects.Task, each.meta.id)
+    for stored_task in stored:
+        other = draft.get(objects.Task, stored_task.meta.id)
         if other is None or wanted(other) or gone(other) or other.meta.id == task.meta.id:
             continue
         node = nodes.get(other.node_id)

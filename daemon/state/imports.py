@@ -32,28 +32,32 @@ def gateways_of(region: Region) -> list[str]:
     reported = list(region.report.gateway_addresses)
     if not reported or any(map(is_on_internet, reported)):
         return reported
-    given = (address_in(each.host) for each in region.fixed_addresses if is_on_internet(each.host))
+    given = (address_in(address.host) for address in region.fixed_addresses if is_on_internet(address.host))
     return [*dict.fromkeys(map(str, given)), *reported]
 
 
 def concerns_imports(batch: ChangeBatch) -> bool:
     stored = (change.after or change.before for change in batch.changes)
     kinds = (Region, objects.Cluster)
-    return any(isinstance(e, kinds) or (isinstance(e, objects.Lease) and e.kind == IMPORT_VIP) for e in stored)
+    return any(
+        isinstance(item, kinds) or (isinstance(item, objects.Lease) and item.kind == IMPORT_VIP) for item in stored
+    )
 
 
 def region_items(store: Store) -> dict[str, HostItem]:
     """Returns the host items for regions and imports by key; none in a rehearsal, which calls no other region."""
     if is_rehearsal(store):
         return {}
-    items, vips = [], {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
+    items = []
+    vips = {holder: lease.meta.name.partition("/")[2] for holder, lease in _leases(store).items()}
     for region in store.table(Region).where(is_routable):
-        name, report = region.meta.name, region.report
+        name = region.meta.name
+        report = region.report
         peer = PeerRegion(
             name=name,
             cluster_id=region.cluster_id,
             ca_pem=report.ca_pem.decode(),
-            gateways=[PeerGateway(address=each, port=GATEWAY_PORT) for each in gateways_of(region)],
+            gateways=[PeerGateway(address=gateway, port=GATEWAY_PORT) for gateway in gateways_of(region)],
             round_trip_ms=region.round_trip_ms,
         )
         items.append(HostItem(key=f"region/{region.meta.id}", region=peer))
@@ -66,7 +70,8 @@ def region_items(store: Store) -> dict[str, HostItem]:
 
 def plan_import_addresses(draft: Draft) -> None:
     """Takes a bounded step toward one address lease per import. If the pool is full, an import waits unnamed."""
-    pool, leases = LeasePool(draft.store), _leases(draft.store)
+    pool = LeasePool(draft.store)
+    leases = _leases(draft.store)
     regions = draft.store.table(Region).where(is_routable)
     wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
     for holder in sorted(leases.keys() - wanted)[:LEASES_AT_ONCE_MAX]:
@@ -77,4 +82,4 @@ def plan_import_addresses(draft: Draft) -> None:
 
 
 def _leases(store: Store) -> dict[str, objects.Lease]:
-    return {each.holder_id: each for each in store.table(objects.Lease).by("kind", IMPORT_VIP)}
+    return {lease.holder_id: lease for lease in store.table(objects.Lease).by("kind", IMPORT_VIP)}

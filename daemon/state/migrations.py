@@ -19,7 +19,7 @@ CANCELLED = "an operator has cancelled it"
 
 def is_migration(store: Store, service: Service) -> bool:
     """Returns whether another service waits for this one to complete."""
-    return bool(store.table(Service).grouped(_awaited, (service.meta.tenant, service.app, service.meta.name)))
+    return bool(store.table(Service).grouped(_awaited_services, (service.meta.tenant, service.app, service.meta.name)))
 
 
 def runs_once(draft: Draft, service: Service) -> bool:
@@ -90,7 +90,7 @@ def dependent_migration(draft: Draft, service: Service) -> Task | None:
     """Returns a migration at work that depends on this service, as on its database."""
     for _, task in migrations_at_work(draft, service.meta.tenant, service.app):
         services = draft.store.table(Service).by("app", (service.meta.tenant, service.app))
-        needs = needs_of([(task.service, spec_of(task)), *((each.meta.name, each.spec) for each in services)])
+        needs = needs_of([(task.service, spec_of(task)), *((other.meta.name, other.spec) for other in services)])
         if service.meta.name in dependencies_of(task.service, needs):
             return task
     return None
@@ -120,6 +120,10 @@ def _app_if_finite(service: Service) -> list[tuple[str, str]]:
     return [(service.meta.tenant, service.app)] if may_end or service.migration_generation else []
 
 
-def _awaited(service: Service) -> list[tuple[str, str, str]]:
-    names = (each.service for each in service.spec.depends_on if each.condition == each.CONDITION_COMPLETED)
+def _awaited_services(service: Service) -> list[tuple[str, str, str]]:
+    names = (
+        dependency.service
+        for dependency in service.spec.depends_on
+        if dependency.condition == dependency.CONDITION_COMPLETED
+    )
     return [(service.meta.tenant, service.app, name) for name in names]

@@ -26,14 +26,20 @@ from spec.app import DEFAULT_TENANT
 from spec.volumes.remotes import remote_names
 from storage.bind_mounts import is_docker_socket, is_harmless
 
-PRIVILEGED, HOST_NETWORK = Permission.KIND_PRIVILEGED, Permission.KIND_HOST_NETWORK
-HOST_PROCESSES, HOST_IPC = Permission.KIND_HOST_PROCESSES, Permission.KIND_HOST_IPC
-MOUNT, DEVICE = Permission.KIND_MOUNT, Permission.KIND_DEVICE
-CAPABILITY, UNCONFINED = Permission.KIND_CAPABILITY, Permission.KIND_UNCONFINED
-LOG_RECEIVER, ADDRESS = Permission.KIND_LOG_RECEIVER, Permission.KIND_ADDRESS
+PRIVILEGED = Permission.KIND_PRIVILEGED
+HOST_NETWORK = Permission.KIND_HOST_NETWORK
+HOST_PROCESSES = Permission.KIND_HOST_PROCESSES
+HOST_IPC = Permission.KIND_HOST_IPC
+MOUNT = Permission.KIND_MOUNT
+DEVICE = Permission.KIND_DEVICE
+CAPABILITY = Permission.KIND_CAPABILITY
+UNCONFINED = Permission.KIND_UNCONFINED
+LOG_RECEIVER = Permission.KIND_LOG_RECEIVER
+ADDRESS = Permission.KIND_ADDRESS
 EXPORT = Permission.KIND_EXPORT
 ALL_CAPABILITIES = "ALL"
-ANY_SCOPE, TENANT_SCOPE = objects.PERMISSION_SCOPE_ALL, objects.PERMISSION_SCOPE_TENANT
+ANY_SCOPE = objects.PERMISSION_SCOPE_ALL
+TENANT_SCOPE = objects.PERMISSION_SCOPE_TENANT
 DELEGATED_SCOPE = objects.PERMISSION_SCOPE_DELEGATED
 PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
 WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
@@ -74,7 +80,8 @@ class Requester:
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Requester:
         """Returns the asker for any caller's deploy. daemon/access/privileged_services.py is stricter with
         non-admins."""
-        strictness, tenant = Strictness(store), tenant or DEFAULT_TENANT
+        strictness = Strictness(store)
+        tenant = tenant or DEFAULT_TENANT
         return cls(
             tenant, app, service, TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE, tenant in strictness
         )
@@ -100,7 +107,7 @@ class HostAccess:
     ceiling: str = field(default="", compare=False)  # the option of `fairway tenant update` that allows it too
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         """Returns a phrase to follow "it wants to", such as "mount /srv/media of its host"."""
         return {
             MOUNT: f"mount {self.value} of its host" + ("" if self.writable else " read-only"),
@@ -116,22 +123,22 @@ class HostAccess:
             EXPORT: "be exported to other regions",
         }[self.kind] + (f", {self.why}" if self.why else "")
 
-    def command(self, asker: Requester, node: str = "") -> str:
+    def command(self, requester: Requester, node: str = "") -> str:
         """Returns the command that allows this access, ready to paste into a shell."""
         if self.ceiling:
-            return f"fairway tenant update {asker.tenant} {self.ceiling}"
-        target = f"{asker.app}/{asker.service}"
+            return f"fairway tenant update {requester.tenant} {self.ceiling}"
+        target = f"{requester.app}/{requester.service}"
         parts = ["fairway", "allow", KIND_NAMES[self.kind]]
         if self.kind in PATHS:
             parts.append(shlex.quote(self.value))
             parts += ["--read-only"] if self.kind == MOUNT and not self.writable else []
-            parts += ["--app", asker.app]  # whose services often share one
+            parts += ["--app", requester.app]  # whose services often share one
         elif self.kind in WITH_VALUE:
             parts += [shlex.quote(self.value), "--app", target]
         else:
             parts.append(target)
-        if asker.is_strict or asker.tenant != DEFAULT_TENANT:
-            parts += ["--tenant", asker.tenant]
+        if requester.is_strict or requester.tenant != DEFAULT_TENANT:
+            parts += ["--tenant", requester.tenant]
         return " ".join([*parts, *(["--host", node] if node else [])])
 
 
@@ -162,7 +169,7 @@ def _asks(spec: objects.ContainerSpec) -> Iterator[HostAccess]:
             yield HostAccess(CAPABILITY, name)
         if spec.seccomp_profile or spec.apparmor_profile:
             yield HostAccess(UNCONFINED)
-    for value in log_receivers.of_the_host(spec.logging):
+    for value in log_receivers.host_resources(spec.logging):
         yield HostAccess(LOG_RECEIVER, value)
     for kind, wanted in (
         (HOST_NETWORK, spec.host_network),
@@ -201,39 +208,41 @@ def all_limits(actor: str, now_unix_ms: int) -> list[Permission]:
 def confines(cluster: objects.Cluster) -> bool:
     """Returns whether tasks that name no AppArmor profile get Fairway's. In clusters that began without it, tasks
     may rely on having none, until an operator limits who may."""
-    return cluster.confined or any(each.kind == UNCONFINED and each.limit for each in cluster.permissions)
+    return cluster.confined or any(
+        permission.kind == UNCONFINED and permission.limit for permission in cluster.permissions
+    )
 
 
-def refused(
+def denied_access(
     asked: Iterable[HostAccess],
-    asker: Requester,
+    requester: Requester,
     node_id: str,
     own: objects.HostPermissions | None,
     permissions: Iterable[Permission],
 ) -> list[HostAccess]:
     """Returns the items of `asked` that a host does not allow. `own` is what its configuration allows; if None, the
     host has not reported that, and is left to check for itself whatever it could allow."""
-    here = [each for each in permissions if applies(each, asker, node_id)]
-    own = own if asker.scope == ANY_SCOPE else objects.HostPermissions()
-    return [ask for ask in asked if not _allowed(ask, own, here, asker.is_strict)]
+    here = [permission for permission in permissions if applies(permission, requester, node_id)]
+    own = own if requester.scope == ANY_SCOPE else objects.HostPermissions()
+    return [access for access in asked if not _is_allowed(access, own, here, requester.is_strict)]
 
 
 def denied_on_node(
-    node: objects.Node, asked: Iterable[HostAccess], asker: Requester, permissions: Iterable[Permission]
+    node: objects.Node, asked: Iterable[HostAccess], requester: Requester, permissions: Iterable[Permission]
 ) -> list[HostAccess]:
-    """Calls `refused` with the permissions that the host has reported."""
+    """Calls `denied_access` with the permissions that the host has reported."""
     own = node.description.permissions if node.description.HasField("permissions") else None
-    return refused(asked, asker, node.meta.id, own, permissions)
+    return denied_access(asked, requester, node.meta.id, own, permissions)
 
 
-def applies(permission: Permission, asker: Requester, node_id: str) -> bool:
+def applies(permission: Permission, requester: Requester, node_id: str) -> bool:
     """Returns whether the permission applies to tasks of that service on that host."""
     return (
         permission.node_id in ("", node_id)
-        and (permission.tenant == asker.tenant if permission.tenant else asker.scope == ANY_SCOPE)
-        and (permission.delegated or asker.scope != DELEGATED_SCOPE)
-        and permission.app in ("", asker.app)
-        and permission.service in ("", asker.service)
+        and (permission.tenant == requester.tenant if permission.tenant else requester.scope == ANY_SCOPE)
+        and (permission.delegated or requester.scope != DELEGATED_SCOPE)
+        and permission.app in ("", requester.app)
+        and permission.service in ("", requester.service)
     )
 
 
@@ -243,13 +252,11 @@ def scope_on(
     """Returns the permission scope of a task that is placed on this host. If limited callers can reach the task, the
     host must follow its symlinks only to paths that they may use."""
     tenant = task.meta.tenant
-    if tenant not in strictness and not any(each.delegated for each in permissions):
+    if tenant not in strictness and not any(permission.delegated for permission in permissions):
         return ANY_SCOPE
-    asked, delegated = (
-        required_and_optional_access(spec_of(task).container),
-        replace(Requester.of(task), scope=DELEGATED_SCOPE),
-    )
-    if (asked or tenant in strictness) and not refused(asked, delegated, node_id, None, permissions):
+    asked = required_and_optional_access(spec_of(task).container)
+    delegated = replace(Requester.of(task), scope=DELEGATED_SCOPE)
+    if (asked or tenant in strictness) and not denied_access(asked, delegated, node_id, None, permissions):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
 
@@ -258,35 +265,37 @@ def required_and_optional_access(spec: objects.ContainerSpec) -> tuple[HostAcces
     """Returns `required_access` plus mounts of Docker's socket, which a task gets only if they are allowed."""
     binds = (mount for mount in spec.mounts if mount.kind == objects.Mount.KIND_BIND)
     sockets = (
-        HostAccess(MOUNT, clean_path(each.source), not each.read_only)
-        for each in binds
-        if is_docker_socket(each.source)
+        HostAccess(MOUNT, clean_path(bind.source), not bind.read_only)
+        for bind in binds
+        if is_docker_socket(bind.source)
     )
     return (*required_access(spec), *sockets)
 
 
-def _allowed(ask: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
-    same = [each for each in here if each.kind == ask.kind]
-    if ask.kind in LIMITED and not strict and not any(each.limit for each in same):
+def _is_allowed(access: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
+    same = [permission for permission in here if permission.kind == access.kind]
+    if access.kind in LIMITED and not strict and not any(permission.limit for permission in same):
         return True
-    if any(not each.limit and _covers(each, ask) for each in same):
+    if any(not permission.limit and _covers(permission, access) for permission in same):
         return True
     if own is None:
-        return ask.kind in (*PATHS, HOST_NETWORK)
-    if ask.kind == HOST_NETWORK:
+        return access.kind in (*PATHS, HOST_NETWORK)
+    if access.kind == HOST_NETWORK:
         return own.host_network
-    paths = own.mounts if ask.kind == MOUNT else own.devices if ask.kind == DEVICE else ()
-    return any(is_below(ask.value, path) for path in paths)
+    paths = own.mounts if access.kind == MOUNT else own.devices if access.kind == DEVICE else ()
+    return any(is_below(access.value, path) for path in paths)
 
 
-def _covers(permission: Permission, ask: HostAccess) -> bool:
+def _covers(permission: Permission, access: HostAccess) -> bool:
     if permission.kind in PATHS:
-        return is_below(ask.value, permission.value) and not (permission.read_only and ask.writable)
+        return is_below(access.value, permission.value) and not (permission.read_only and access.writable)
     if permission.kind == ADDRESS:
-        return ipaddress.ip_address(ask.value) in ipaddress.ip_network(permission.value)
+        return ipaddress.ip_address(access.value) in ipaddress.ip_network(permission.value)
     if permission.kind == LOG_RECEIVER:
-        return permission.value == ask.value or (ask.value.startswith("/") and is_below(ask.value, permission.value))
-    return permission.kind != CAPABILITY or permission.value in (ask.value, ALL_CAPABILITIES)
+        return permission.value == access.value or (
+            access.value.startswith("/") and is_below(access.value, permission.value)
+        )
+    return permission.kind != CAPABILITY or permission.value in (access.value, ALL_CAPABILITIES)
 
 
 def clean_path(path: str) -> str:

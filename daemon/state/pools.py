@@ -77,7 +77,9 @@ class Pools:
 
     def choose(self, node: Node, volume: Volume) -> str | Refusal:
         """Returns the pool for the volume (empty for a driver without pools), or why the host has none."""
-        asked, has, node_id = volume.storage, node.description.storage, node.meta.id
+        asked = volume.storage
+        has = node.description.storage
+        node_id = node.meta.id
         copy = copy_on(volume, node_id)
         if (copy is not None and copy.discard) or (node_id, volume.meta.id) in self._left:
             return _has(f"old data of volume {volume.meta.name} to clear away", "wait for {host}")
@@ -116,11 +118,11 @@ class Pools:
         if self._rehearsal:  # the disk is the original's, and attaching it would detach it there
             return _has("no CSI volumes in a rehearsal", f"`{END_COMMAND}`, if the original is off")
         name = volume.storage.plugin
-        plugin = next((each for each in node.description.storage.plugins if each.name == name), None)
+        plugin = next((plugin for plugin in node.description.storage.plugins if plugin.name == name), None)
         if plugin is None:
             return _has(f"no CSI driver {name}", "start it on {host}, and name it in storage.csi of fairwayd.toml")
         places = volume.csi.reachable_from
-        if places and not any(dict(each.segments).items() <= dict(plugin.topology).items() for each in places):
+        if places and not any(dict(place.segments).items() <= dict(plugin.topology).items() for place in places):
             return _has(f"no access to volume {volume.meta.name}, by its topology", "use a host in the volume's zone")
         if 0 < plugin.volumes_max <= self._counts[node.meta.id, f"{CSI}/{name}"]:
             return _has(f"as many volumes as {name} allows", "move volumes away from {host}")
@@ -151,5 +153,5 @@ def _message(asked: Storage) -> str:
     return " ".join(filter(None, parts))
 
 
-def _has(words: str, remedy: str) -> Refusal:
-    return Refusal(words, f"has {words}", f"have {words}", remedy)
+def _has(reason: str, remedy: str) -> Refusal:
+    return Refusal(reason, f"has {reason}", f"have {reason}", remedy)

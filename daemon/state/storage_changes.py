@@ -15,15 +15,15 @@ from spec.formatting import bytes_text
 from spec.volumes.storage import (
     IMAGE,
     LOCAL,
-    Can,
+    DriverCapability,
     capabilities,
     driver_of,
+    format_driver,
     full_name,
     is_tracked,
-    kind_words,
     options_of,
     reservations,
-    settled,
+    with_explicit_file_system,
 )
 
 _REIMPORT_ADVICE = "export its data and import them into a new volume"
@@ -35,7 +35,8 @@ def is_convertible(storage: Storage) -> bool:
 
 def conversion_obstacle(draft: Draft, volume: Volume, asked: Storage) -> str:
     """Returns why the volume's host cannot take the converted volume, with the next step; empty if it can."""
-    home, new = draft.store.get(Node, volume.node_id), Volume(meta=volume.meta, storage=asked)
+    home = draft.store.get(Node, volume.node_id)
+    new = Volume(meta=volume.meta, storage=asked)
     if home is None or not (refusal := draft.pools.refusal(home, [new])):
         return ""
     new.storage.size_bytes = 0
@@ -48,10 +49,10 @@ def _conversion_advice(draft: Draft, volume: Volume, asked: Storage, named: Volu
     """Returns advice for a change that needs the data to be copied. It says so if the conversion would be refused."""
     if not is_convertible(volume.storage) or not is_convertible(asked):
         return _REIMPORT_ADVICE
-    if obstacle := conversion_obstacle(draft, volume, settled(asked)):
+    if obstacle := conversion_obstacle(draft, volume, with_explicit_file_system(asked)):
         return f"it cannot be converted to that either: {obstacle}. Then deploy again"
-    words = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
-    return f"convert it with its data, and deploy again: {' '.join(words)}"
+    arguments = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
+    return f"convert it with its data, and deploy again: {' '.join(arguments)}"
 
 
 def immutable_difference(had: Storage, asked: Storage) -> str:
@@ -67,19 +68,22 @@ def immutable_difference(had: Storage, asked: Storage) -> str:
     return next((key for key, (before, after) in fixed.items() if before != after), "")
 
 
-def require(draft: Draft, volume: Volume, can: Can, what: str) -> None:
+def require(draft: Draft, volume: Volume, can: DriverCapability, what: str) -> None:
     """Raises Refused if the volume's driver lacks the capability, which `what` describes."""
     able = capabilities(volume.storage)
     for plugin in (draft.store.get(Node, volume.node_id) or Node()).description.storage.plugins:
         if plugin.name == volume.storage.plugin:
-            able &= ~((Can(0) if plugin.grows else Can.GROW) | (Can(0) if plugin.snapshots else Can.SNAPSHOT))
+            able &= ~(
+                (DriverCapability(0) if plugin.grows else DriverCapability.GROW)
+                | (DriverCapability(0) if plugin.snapshots else DriverCapability.SNAPSHOT)
+            )
     if can not in able:
-        driver = kind_words(volume.storage)
-        words = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
-        if can is Can.SNAPSHOT:
+        driver = format_driver(volume.storage)
+        message = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
+        if can is DriverCapability.SNAPSHOT:
             way = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE
-            words += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+            message += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
+        raise Refused(message, Kind.NOT_POSSIBLE)
 
 
 def require_level(draft: Draft, storage: Storage) -> None:
@@ -88,8 +92,9 @@ def require_level(draft: Draft, storage: Storage) -> None:
 
 def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     """Grows the volume to `size_bytes`, and reserves the space in its pools. Raises Refused."""
-    require(draft, volume, Can.GROW, "grow")
-    name, more = full_name(volume), size_bytes - volume.storage.size_bytes
+    require(draft, volume, DriverCapability.GROW, "grow")
+    name = full_name(volume)
+    more = size_bytes - volume.storage.size_bytes
     if more < 0:
         way = (
             "`fairway volume convert` copies it to a smaller one"
@@ -99,21 +104,23 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
         raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {way}")
     for node, pool in _pools_of(draft, volume):
         if (left := draft.pools.left_bytes(node.meta.id, pool)) < more:
-            words = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
-            raise Refused(f"volume {name} cannot grow by {bytes_text(more)}: {words}", Kind.EXHAUSTED)
+            message = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
+            raise Refused(f"volume {name} cannot grow by {bytes_text(more)}: {message}", Kind.EXHAUSTED)
         draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=more)))
     if more:
         edited = draft.edit(volume)
-        edited.storage.size_bytes, edited.grow_problem = size_bytes, ""
+        edited.storage.size_bytes = size_bytes
+        edited.grow_problem = ""
 
 
 def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume | None = None) -> list[str]:
     """Applies a Compose file's storage settings, and returns warnings. For a slot's volume, `named` is the declared
     volume. Raises Refused."""
-    had, name = volume.storage, f"volume {volume.meta.name}"
+    had = volume.storage
+    name = f"volume {volume.meta.name}"
     if not volume.node_id and not volume.copies:
         if asked.ByteSize():
-            draft.edit(volume).storage.CopyFrom(settled(asked))
+            draft.edit(volume).storage.CopyFrom(with_explicit_file_system(asked))
         else:
             draft.edit(volume).ClearField("storage")
         return []
@@ -124,15 +131,16 @@ def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume |
         raise Refused(f"{name} exists, so its {key} cannot change; {way()}", Kind.NOT_POSSIBLE)
     if asked.size_bytes > had.size_bytes:
         grow(draft, volume, asked.size_bytes)
-    copied, edited = had.copies, draft.edit(volume)
+    copied = had.copies
+    edited = draft.edit(volume)
     for field in ("copies", "interval_ms", "lease_ms", "owner"):
         if getattr(had, field) != getattr(asked, field):
             setattr(edited.storage, field, getattr(asked, field))
     require_level(draft, edited.storage)
     for node, pool in () if copied else _pools_of(draft, volume):
         if needs_reflinks(edited.storage) and not pool.reflinks:
-            words = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
-            raise Refused(f"{name}: {words}; {way()}", Kind.NOT_POSSIBLE)
+            message = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
+            raise Refused(f"{name}: {message}; {way()}", Kind.NOT_POSSIBLE)
         if is_tracked(edited.storage) and node.description.storage.lacks_tracing:
             remedy = "move it to another host first, or choose `filesystem: btrfs`"
             raise Refused(f"{name}: {node.meta.name} has {NO_TRACING}; {remedy}", Kind.NOT_POSSIBLE)

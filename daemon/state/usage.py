@@ -26,14 +26,16 @@ from spec.volumes.trash import is_named
 
 M = TypeVar("M", bound=Message)
 
-PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and looked at in every plan
+PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and examined in every plan
 
 
 class TenantObjects:
     """Lists the objects of one tenant, as they will be after `changes`."""
 
     def __init__(self, store: Store, tenant: str, changes: Sequence[Change] = ()) -> None:
-        self.store, self.tenant, self._changes = unfiltered(store), tenant, changes
+        self.store = unfiltered(store)
+        self.tenant = tenant
+        self._changes = changes
         self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
 
     def of(self, tenant: str) -> TenantObjects:
@@ -44,33 +46,35 @@ class TenantObjects:
 
     def all(self, kind: type[M]) -> list[M]:
         if kind not in self._grouped:
-            after: dict[str, Any] = {meta_of(each).id: each for each in self.store.table(kind)}
-            after.update((each.id, each.after) for each in self._changes if isinstance(each.after or each.before, kind))
+            after: dict[str, Any] = {meta_of(stored).id: stored for stored in self.store.table(kind)}
+            after.update(
+                (change.id, change.after) for change in self._changes if isinstance(change.after or change.before, kind)
+            )
             grouped = self._grouped[kind] = {}
             for stored in filter(None, after.values()):
                 grouped.setdefault(tenant_of(stored), []).append(stored)
         return self._grouped[kind].get(self.tenant, [])
 
 
-def _routes(held: TenantObjects) -> int:
-    services = (each for each in held.all(objects.Service) if not is_leaving(each))
+def _routes(owned: TenantObjects) -> int:
+    services = (service for service in owned.all(objects.Service) if not is_leaving(service))
     return sum(len(hosts_of(route)) for service in services for route in service.spec.http.routes)
 
 
-def _image_bytes(held: TenantObjects) -> int:
-    return sum({image.manifest_digest: image.size_bytes for image in held.all(objects.Image)}.values())
+def _image_bytes(owned: TenantObjects) -> int:
+    return sum({image.manifest_digest: image.size_bytes for image in owned.all(objects.Image)}.values())
 
 
-def sized_bytes(held: TenantObjects) -> int:
-    return disk_bytes(held.all(objects.Volume), held.all(objects.Service))
+def sized_bytes(owned: TenantObjects) -> int:
+    return disk_bytes(owned.all(objects.Volume), owned.all(objects.Service))
 
 
-def _written_bytes(held: TenantObjects) -> int:
-    return written_bytes(isolated_tenant(held.store, held.tenant))
+def _written_bytes(owned: TenantObjects) -> int:
+    return written_bytes(isolated_tenant(owned.store, owned.tenant))
 
 
-def _disk_bytes(held: TenantObjects) -> int:
-    return sized_bytes(held) + _written_bytes(held)
+def _disk_bytes(owned: TenantObjects) -> int:
+    return sized_bytes(owned) + _written_bytes(owned)
 
 
 def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
@@ -79,39 +83,40 @@ def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
     return excess(tenant, quota_of(store, tenant), "disk_bytes", used, used + more_bytes)
 
 
-def _tasks_asked_for(held: TenantObjects) -> int:
-    specs = (each.spec for each in held.all(objects.Service) if not is_leaving(each))
+def _tasks_asked_for(owned: TenantObjects) -> int:
+    specs = (service.spec for service in owned.all(objects.Service) if not is_leaving(service))
     return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
 
 
 # Field of Quota -> the kinds whose changes can raise it, and how it is counted.
 _COUNTED: dict[str, tuple[Any, Callable[[TenantObjects], int]]] = {
     "disk_bytes": ((objects.Volume, objects.Service), _disk_bytes),
-    "networks": (objects.Network, lambda held: len(held.all(objects.Network))),
-    "services": (objects.Service, lambda held: sum(not is_leaving(each) for each in held.all(objects.Service))),
+    "networks": (objects.Network, lambda owned: len(owned.all(objects.Network))),
+    "services": (objects.Service, lambda owned: sum(not is_leaving(service) for service in owned.all(objects.Service))),
     "routes": (objects.Service, _routes),
     "files": (
         objects.TaskFile,
-        lambda held: len({(each.kind, each.meta.name) for each in held.all(objects.TaskFile) if not each.in_trash}),
+        lambda owned: len({(file.kind, file.meta.name) for file in owned.all(objects.TaskFile) if not file.in_trash}),
     ),
     "image_bytes": (objects.Image, _image_bytes),
 }
 
 
-def usage_of(held: TenantObjects) -> objects.Quota:
+def usage_of(owned: TenantObjects) -> objects.Quota:
     return objects.Quota(
-        **used_by_tasks(held.all(objects.Task))._asdict(),
-        **{name: count(held) for name, (_, count) in _COUNTED.items()},
-        published_ports=len(ports_of_tenant(held.store, held.tenant)),
-        volumes=sum(map(is_named, held.all(objects.Volume))),
-        store_bytes=stored_bytes(held.store, held.tenant),
-        written_bytes=_written_bytes(held) if isolated_tenant(held.store, held.tenant) else None,
+        **used_by_tasks(owned.all(objects.Task))._asdict(),
+        **{name: count(owned) for name, (_, count) in _COUNTED.items()},
+        published_ports=len(ports_of_tenant(owned.store, owned.tenant)),
+        volumes=sum(map(is_named, owned.all(objects.Volume))),
+        store_bytes=stored_bytes(owned.store, owned.tenant),
+        written_bytes=_written_bytes(owned) if isolated_tenant(owned.store, owned.tenant) else None,
     )
 
 
 def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change]) -> None:
     """Raises Refused if the changes exceed the tenant's quota. Usage that is over it already may stay or shrink."""
-    name, quota = tenant.meta.name, tenant.quota
+    name = tenant.meta.name
+    quota = tenant.quota
     for change in changes:
         for problem in _uncountable(tenant, change.before, change.after):
             raise Refused(problem, Kind.EXHAUSTED)
@@ -119,14 +124,19 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
         used = stored_bytes(store, name)
         if problem := excess(name, quota, "store_bytes", used, used + added):
             raise Refused(problem, Kind.EXHAUSTED)
-    before, after = TenantObjects(store, name), TenantObjects(store, name, changes)
+    before = TenantObjects(store, name)
+    after = TenantObjects(store, name, changes)
     for field, _ in quota.ListFields():
         kind, count = _COUNTED.get(field.name, (None, None))
         if kind is None or count is None or not any(isinstance(change.after, kind) for change in changes):
             continue
         if problem := excess(name, quota, field.name, count(before), count(after)):
             raise Refused(problem, Kind.EXHAUSTED)
-    if tenant.isolated and quota.HasField("tasks") and any(isinstance(each.after, objects.Service) for each in changes):
+    if (
+        tenant.isolated
+        and quota.HasField("tasks")
+        and any(isinstance(change.after, objects.Service) for change in changes)
+    ):
         asked = _tasks_asked_for(after)
         if asked > quota.tasks + PENDING_TASKS_MAX and asked > _tasks_asked_for(before):
             raise Refused(
@@ -139,7 +149,8 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
 
 def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
     """Yields a problem for each missing limit or size, without which an object could use any amount uncounted."""
-    name, quota = tenant.meta.name, tenant.quota
+    name = tenant.meta.name
+    quota = tenant.quota
     unsized = isinstance(after, objects.Volume) and not after.storage.size_bytes
     if unsized and quota.HasField("disk_bytes") and (before is None or before.storage.size_bytes):
         yield (
@@ -151,7 +162,8 @@ def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[st
     spec = after.spec
     if before is not None and before.spec.resources == spec.resources and before.spec.replicas >= spec.replicas:
         return
-    service, resources = f"service {after.app}/{after.meta.name}", spec.resources
+    service = f"service {after.app}/{after.meta.name}"
+    resources = spec.resources
     for what, key, limited, limit in (
         ("CPU", "cpus", quota.HasField("cpu_limit_millis"), resources.cpu_limit_millis),
         ("memory", "memory", quota.HasField("memory_limit_bytes"), resources.memory_limit_bytes),
@@ -161,5 +173,5 @@ def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[st
                 f"tenant {name} has a quota of {what} limits, so {service} needs one: set "
                 f"deploy.resources.limits.{key}, or ask an admin for a default (--default-{what.lower()})"
             )
-    if quota.HasField("devices") and any(not each.count and not each.names for each in resources.devices):
+    if quota.HasField("devices") and any(not device.count and not device.names for device in resources.devices):
         yield f"tenant {name} has a quota of GPUs, so {service} must ask for a number of them rather than for all"

@@ -50,7 +50,8 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
         if why := own_volume_refusal(draft, template):
             raise Refused(why, Kind.EXHAUSTED)
         meta = objects.Meta(id=draft.new_id(), name=name, tenant=template.meta.tenant, labels=template.meta.labels)
-        meta.created_unix_ms, meta.format = draft.now_unix_ms, template.meta.format
+        meta.created_unix_ms = draft.now_unix_ms
+        meta.format = template.meta.format
         return draft.create(
             objects.Volume(
                 meta=meta,
@@ -69,7 +70,7 @@ def key_in_file(volume: objects.Volume, services: Iterable[objects.Service]) -> 
     """Returns the volume's key under `volumes` in its app's Compose file; empty if none of `services` mounts it."""
     name = volume.meta.name
     stem, _, slot = name.rpartition(".")
-    for spec in (each.spec for each in services if not each.removing):
+    for spec in (service.spec for service in services if not service.removing):
         key = stem if slot.isdecimal() and has_own_volumes(spec) else name
         if key in named_volumes(spec) and key not in spec.external_volumes:
             return key
@@ -79,11 +80,12 @@ def key_in_file(volume: objects.Volume, services: Iterable[objects.Service]) -> 
 def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
     if volume.search.restored:
-        check_found(volume)
+        check_data_not_missing(volume)
     if why := host_refusal(node, volume.meta.tenant):
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {why}", Kind.NOT_POSSIBLE)
     if not needs_claim(volume):
-        volume.node_id, volume.problem = node.meta.id, ""
+        volume.node_id = node.meta.id
+        volume.problem = ""
         volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host never reports that it was created
         volume.ClearField("search")
     elif (refusal := draft.pools.refusal(node, [volume])) is not None:
@@ -94,8 +96,8 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
 
 def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
     """Returns the volumes that are being created from this one's snapshots."""
-    beside = (each for each in store.table(objects.Volume).by("node", volume.node_id) if not each.created)
-    return [each for each in beside if each.source.volume_id == volume.meta.id and each.source.HasField("snapshot")]
+    beside = (other for other in store.table(objects.Volume).by("node", volume.node_id) if not other.created)
+    return [other for other in beside if other.source.volume_id == volume.meta.id and other.source.HasField("snapshot")]
 
 
 def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
@@ -113,11 +115,12 @@ def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, ob
 
 def leave_host(volume: objects.Volume) -> objects.Volume:
     """Clears the volume's host in place, and returns the volume."""
-    volume.node_id, volume.unchanged = "", False  # until its next host has checked it
+    volume.node_id = ""
+    volume.unchanged = False  # until its next host has checked it
     return volume
 
 
-def check_found(volume: objects.Volume) -> None:
+def check_data_not_missing(volume: objects.Volume) -> None:
     """Raises Refused (NOT_POSSIBLE) while its data are missing."""
     if volume.HasField("search"):
         name = full_name(volume)

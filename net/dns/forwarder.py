@@ -19,7 +19,7 @@ import trio
 
 from net.dns import messages as message
 from net.dns import responses
-from net.dns.answers import Passed
+from net.dns.answers import ForwardedQuery
 from net.dns.cache import STALE_TTL_SECONDS, Key, ResponseCache
 from net.dns.client import exchange
 from net.dns.resolv_conf import HOST_FILE, nameservers, read_resolv_conf
@@ -98,24 +98,24 @@ class Upstream:
             finally:
                 self._nursery = None
 
-    def kept(self, passed: Passed) -> bytes | None:
+    def kept(self, passed: ForwardedQuery) -> bytes | None:
         """Returns the answer from the cache, or None if a server must be asked."""
         key = self._key(passed)
         now = self._clock()
         if (fresh := self._cache.fresh(key, now)) is not None:
-            return _ours(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
+            return _fallback_answer(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
         if (stale := self._cache.stale(key, now, without_asking=True)) is not None:
             return self._stale_answer(passed, stale)
         return self._failure(passed) if self._cache.has_failed(key, now) else None
 
-    async def ask(self, passed: Passed, asker: str) -> bytes:
+    async def ask(self, passed: ForwardedQuery, client: str) -> bytes:
         """Returns the response for the client. On failure that is SERVFAIL, or NXDOMAIN if `ours_if_unanswered`."""
         if (kept := self.kept(passed)) is not None:
             return kept
         key = self._key(passed)
         self._in_use = True
         tenant = passed.isolated_tenant
-        question = self._questions.get(key) or self._begin(key, tenant or asker)
+        question = self._questions.get(key) or self._begin(key, tenant or client)
         crowded = self._waiting.total() >= WAITING_MAX or (tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX)
         if question is None or crowded:
             self._counters.dns_refused_count += 1
@@ -133,20 +133,20 @@ class Upstream:
             self._waiting -= Counter([tenant])
         if question.response is None or not _is_useful(question.response):
             return self._failure(passed)
-        return _ours(passed, question.response) or responses.write_answer(passed.query, question.response)
+        return _fallback_answer(passed, question.response) or responses.write_answer(passed.query, question.response)
 
-    def _begin(self, key: Key, asker: str) -> _Question | None:
+    def _begin(self, key: Key, client: str) -> _Question | None:
         """Starts an upstream query. Returns None if a limit is reached or `run` is not running."""
-        if len(self._questions) >= QUESTIONS_MAX or self._asked_by[asker] >= QUESTIONS_PER_ASKER_MAX:
+        if len(self._questions) >= QUESTIONS_MAX or self._asked_by[client] >= QUESTIONS_PER_ASKER_MAX:
             return None
         if self._nursery is None:
             return None
         question = self._questions[key] = _Question()
-        self._asked_by[asker] += 1
-        self._nursery.start_soon(self._find, key, question, asker)
+        self._asked_by[client] += 1
+        self._nursery.start_soon(self._find, key, question, client)
         return question
 
-    async def _find(self, key: Key, question: _Question, asker: str) -> None:
+    async def _find(self, key: Key, question: _Question, client: str) -> None:
         try:
             response = await self._ask_servers(key)
             if response is not None and _is_useful(response):
@@ -160,9 +160,9 @@ class Upstream:
         finally:
             question.done.set()
             del self._questions[key]
-            self._asked_by[asker] -= 1
-            if not self._asked_by[asker]:
-                del self._asked_by[asker]
+            self._asked_by[client] -= 1
+            if not self._asked_by[client]:
+                del self._asked_by[client]
 
     async def _ask_servers(self, key: Key) -> Response | None:
         """Returns the first useful response, or else the first response of any kind."""
@@ -210,22 +210,24 @@ class Upstream:
             self._servers = nameservers(text)
         await trio.sleep_forever()
 
-    def _key(self, passed: Passed) -> Key:
+    def _key(self, passed: ForwardedQuery) -> Key:
         query = passed.query
         question = query.question[:-4].lower() + query.question[-4:]  # its end is type and class
         unchecked = bool(query.flags & message.CHECKING_DISABLED)
         return question, query.dnssec_ok, unchecked, passed.servers or self._servers
 
-    def _stale_answer(self, passed: Passed, response: Response) -> bytes:
+    def _stale_answer(self, passed: ForwardedQuery, response: Response) -> bytes:
         self._counters.dns_stale_count += 1
-        return _ours(passed, response) or responses.write_answer(passed.query, response, ttl_seconds=STALE_TTL_SECONDS)
+        return _fallback_answer(passed, response) or responses.write_answer(
+            passed.query, response, ttl_seconds=STALE_TTL_SECONDS
+        )
 
-    def _failure(self, passed: Passed) -> bytes:
+    def _failure(self, passed: ForwardedQuery) -> bytes:
         code = message.NAME_ERROR if passed.ours_if_unanswered else message.SERVER_FAILURE
         return message.write_response(passed.query, code, authoritative=passed.ours_if_unanswered)
 
 
-def _ours(passed: Passed, response: Response) -> bytes:
+def _fallback_answer(passed: ForwardedQuery, response: Response) -> bytes:
     """Returns the cluster's fallback answer if the response is NXDOMAIN. Returns b"" if none applies."""
     return passed.if_missing if response.code == message.NAME_ERROR else b""
 

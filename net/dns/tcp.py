@@ -8,7 +8,7 @@ from collections import Counter
 
 import trio
 
-from net.dns.answers import Answers, Passed
+from net.dns.answers import Answers, ForwardedQuery
 from net.dns.forwarder import Upstream
 from net.dns.limits import MAKING_POINTS as POINTS_EACH
 from net.dns.limits import POINTS_PER_WINDOW, WINDOW_SECONDS
@@ -38,41 +38,41 @@ class TcpService:
         async with trio.open_nursery() as nursery:
             while True:
                 socket, peer = await listener.accept()
-                asker = peer[0]
+                client = peer[0]
                 if (
                     self._connections.total() >= CONNECTIONS_MAX
-                    or self._connections[asker] >= CONNECTIONS_PER_ASKER_MAX
+                    or self._connections[client] >= CONNECTIONS_PER_ASKER_MAX
                 ):
                     self._counters.dns_refused_count += 1
                     socket.close()
                     continue
-                self._connections[asker] += 1
-                nursery.start_soon(self._serve, socket, asker)
+                self._connections[client] += 1
+                nursery.start_soon(self._serve, socket, client)
 
-    async def _serve(self, socket: trio.socket.SocketType, asker: str) -> None:
+    async def _serve(self, socket: trio.socket.SocketType, client: str) -> None:
         try:
             async with trio.SocketStream(socket) as stream, trio.open_nursery() as nursery:
-                connection = _Connection(self._answers, self._upstream, self._counters, stream, asker)
+                connection = _Connection(self._answers, self._upstream, self._counters, stream, client)
                 await connection.answer_all(nursery)
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the asker is gone
         except* Exception:
-            log.exception("answer name queries over TCP from %s", asker)
+            log.exception("answer name queries over TCP from %s", client)
         finally:
-            self._connections[asker] -= 1
-            if not self._connections[asker]:
-                del self._connections[asker]
+            self._connections[client] -= 1
+            if not self._connections[client]:
+                del self._connections[client]
 
 
 class _Connection:
     def __init__(
-        self, answers: Answers, upstream: Upstream, counters: Counters, stream: trio.SocketStream, asker: str
+        self, answers: Answers, upstream: Upstream, counters: Counters, stream: trio.SocketStream, client: str
     ) -> None:
         self._answers = answers
         self._upstream = upstream
         self._counters = counters
         self._stream = stream
-        self._asker = asker
+        self._asker = client
         self._writing = trio.Lock()
         self._forwarded = trio.Semaphore(FORWARDED_PER_CONNECTION_MAX)
 
@@ -86,7 +86,7 @@ class _Connection:
                 if not part:
                     return  # forwarded queries are still answered
                 received += part
-                while (data := _taken(received)) is not None:
+                while (data := _pop_message(received)) is not None:
                     count += 1
                     if count % _QUERIES_PER_PAUSE == 0:
                         await trio.sleep(WINDOW_SECONDS)
@@ -102,7 +102,7 @@ class _Connection:
         found = self._answers.answer(data, self._asker, tcp=True)
         if found is None:
             return False
-        if not isinstance(found, Passed):
+        if not isinstance(found, ForwardedQuery):
             await self._send(data[:2] + found[data[1] % len(found)])
         elif (kept := self._upstream.kept(found)) is not None:
             await self._send(kept)
@@ -111,7 +111,7 @@ class _Connection:
             nursery.start_soon(self._forward, found)
         return True
 
-    async def _forward(self, passed: Passed) -> None:
+    async def _forward(self, passed: ForwardedQuery) -> None:
         try:
             await self._send(await self._upstream.ask(passed, self._asker))
         finally:
@@ -122,7 +122,7 @@ class _Connection:
             await self._stream.send_all(struct.pack(">H", len(answer)) + answer)
 
 
-def _taken(received: bytearray) -> bytes | None:
+def _pop_message(received: bytearray) -> bytes | None:
     """Removes and returns the first complete message, or returns None."""
     if len(received) < 2:
         return None

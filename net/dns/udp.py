@@ -20,7 +20,7 @@ from collections.abc import Callable
 import trio
 
 from net.dns import messages as message
-from net.dns.answers import Answers, Packets, Passed
+from net.dns.answers import Answers, ForwardedQuery, Packets
 from net.dns.forwarder import Upstream
 from net.dns.limits import AskerState, Limits
 from net.model import Counters
@@ -157,7 +157,7 @@ FORWARDED_MAX = 1024  # in flight at a time, per socket
 STOP_SECONDS_MAX = 5.0
 
 # Query, asker's address and port.
-Forward = Callable[[Passed, tuple[str, int]], None]
+Forward = Callable[[ForwardedQuery, tuple[str, int]], None]
 
 
 class UdpService:
@@ -178,10 +178,10 @@ class UdpService:
         token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
 
-            def forward(passed: Passed, sender: tuple[str, int]) -> None:
+            def forward(passed: ForwardedQuery, sender: tuple[str, int]) -> None:
                 nursery.start_soon(self._forward, passed, sender)
 
-            def hand_over(passed: Passed, sender: tuple[str, int]) -> None:
+            def hand_over(passed: ForwardedQuery, sender: tuple[str, int]) -> None:
                 token.run_sync_soon(forward, passed, sender)
 
             def work() -> None:
@@ -219,14 +219,14 @@ class UdpService:
             ready = answers.ready
             unsent = 0
             for number in range(count):  # a cached answer needs no Python function call
-                asker = askers.get(senders[number])
-                if asker is None or asker.of is not ready:
-                    asker = self._learn(senders[number])
-                asker.points -= 1
+                client = askers.get(senders[number])
+                if client is None or client.of is not ready:
+                    client = self._learn(senders[number])
+                client.points -= 1
                 rest = number * QUERY_BYTES_MAX + 2  # behind the identifier
-                packets = asker.packets.get(data[rest : rest + query_lengths[number] - 2])
-                if packets is None or asker.points < 0:
-                    packets = self._make(batch.query(number), asker, batch.sender_port(number), hand_over)
+                packets = client.packets.get(data[rest : rest + query_lengths[number] - 2])
+                if packets is None or client.points < 0:
+                    packets = self._make(batch.query(number), client, batch.sender_port(number), hand_over)
                     if packets is None:
                         batch.send(unsent, number)
                         unsent = number + 1
@@ -239,41 +239,41 @@ class UdpService:
             batch.send(unsent, count)
 
     def _learn(self, sender: int) -> AskerState:
-        asker = self._limits.askers.get(sender)
-        if asker is None:
-            asker = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
-        asker.of, packets = self._answers.ready_for(asker.address)
-        asker.packets = {} if packets is None else packets
-        return asker
+        client = self._limits.askers.get(sender)
+        if client is None:
+            client = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
+        client.of, packets = self._answers.ready_for(client.address)
+        client.packets = {} if packets is None else packets
+        return client
 
-    def _make(self, data: bytes, asker: AskerState, port: int, hand_over: Forward) -> Packets | None:
+    def _make(self, data: bytes, client: AskerState, port: int, hand_over: Forward) -> Packets | None:
         """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
-        if not self._limits.may_make(asker):
+        if not self._limits.may_make(client):
             self._counters.dns_refused_count += 1
             return None
         began = time.thread_time()
         try:
-            found = self._answers.answer(data, asker.address, port)
-            if not isinstance(found, Passed):
+            found = self._answers.answer(data, client.address, port)
+            if not isinstance(found, ForwardedQuery):
                 return found
             if (kept := self._upstream.kept(found)) is not None:
-                return (_fitted(found, kept)[2:],)
+                return (_fit_to_datagram(found, kept)[2:],)
             if self._forwarded.acquire(blocking=False):
-                hand_over(found, (asker.address, port))
+                hand_over(found, (client.address, port))
             else:
                 self._counters.dns_refused_count += 1
         except trio.RunFinishedError:
             raise
         except Exception:
-            log.exception("answer a name query from %s", asker.address)
+            log.exception("answer a name query from %s", client.address)
         finally:
             self._limits.made(time.thread_time() - began)
         return None
 
-    async def _forward(self, passed: Passed, sender: tuple[str, int]) -> None:
+    async def _forward(self, passed: ForwardedQuery, sender: tuple[str, int]) -> None:
         try:
             answer = await self._upstream.ask(passed, sender[0])
-            self._socket.sendto(_fitted(passed, answer), plain_socket.MSG_DONTWAIT, sender)
+            self._socket.sendto(_fit_to_datagram(passed, answer), plain_socket.MSG_DONTWAIT, sender)
         except OSError as error:
             log.debug("answer %s: %s", sender[0], error)
         except Exception:
@@ -282,6 +282,6 @@ class UdpService:
             self._forwarded.release()
 
 
-def _fitted(passed: Passed, answer: bytes) -> bytes:
+def _fit_to_datagram(passed: ForwardedQuery, answer: bytes) -> bytes:
     bytes_max = passed.query.udp_bytes_max
     return answer if len(answer) <= bytes_max else message.truncated(passed.query, answer, bytes_max)

@@ -48,7 +48,7 @@ class Connection:
 
 
 @dataclass(frozen=True, slots=True)
-class Deciding:
+class ApplicablePolicies:
     """Holds the policies that decide on one direction of a service."""
 
     policies: tuple[Policy, ...]  # the enforcing policies, or if there are none, the dry-run ones
@@ -86,7 +86,7 @@ class Policies:
         for policy in sorted(policies, key=lambda policy: (policy.name, policy.policy_id)):
             self._by_tenant[policy.selects.tenant].append(self.with_consent(policy))
 
-    def deciding(self, service: Frontend | None, direction: str) -> Deciding | None:
+    def deciding(self, service: Frontend | None, direction: str) -> ApplicablePolicies | None:
         """Returns the policies with rules for this direction of a service, or None if there are none."""
         if service is None:
             return None
@@ -97,7 +97,7 @@ class Policies:
         enforcing = tuple(policy for policy in found if not policy.dry_run)
         if not found:
             return None
-        return Deciding(enforcing or tuple(found), counting=not enforcing)
+        return ApplicablePolicies(enforcing or tuple(found), counting=not enforcing)
 
     def with_consent(self, policy: Policy) -> Policy:
         """Returns the policy as enforced: across an isolated tenant's boundary it admits only peers that consent."""
@@ -139,7 +139,7 @@ def matches(selector: Selector, service: Frontend | Import) -> bool:
     )
 
 
-class World:
+class PolicyEvaluator:
     """Evaluates connections against the policies, networks and trusted ranges."""
 
     def __init__(
@@ -158,55 +158,58 @@ class World:
         return Verdict(tuple(steps) or (Step(EGRESS, True, "no policy concerns hosts and what is outside"),))
 
     def _egress(self, connection: Connection) -> Step:
-        source, target = connection.source, connection.target
-        if itself(connection):
+        source = connection.source
+        target = connection.target
+        if is_to_itself(connection):
             return Step(EGRESS, True, "a task reaches itself")
         known = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
         if target.kind == OUTSIDE and known and all(network.internal for network in known):
             return Step(EGRESS, False, f"{source.label} is in internal networks only: there is no way out of them")
-        deciding = self._policies.deciding(source.service, EGRESS)
-        if deciding is None:
+        applicable = self._policies.deciding(source.service, EGRESS)
+        if applicable is None:
             return Step(EGRESS, True, f"no policy limits what {source.label} may reach")
-        found = self._allowing(deciding, EGRESS, connection)
-        return _judged(EGRESS, deciding, found, f"{source.label} to {target.label}")
+        found = self._first_allowing_rule(applicable, EGRESS, connection)
+        return _verdict_step(EGRESS, applicable, found, f"{source.label} to {target.label}")
 
     def _ingress(self, connection: Connection) -> Step:
-        source, target = connection.source, connection.target
+        source = connection.source
+        target = connection.target
         if source.kind == HOST:
             return Step(INGRESS, True, "hosts reach every task")
-        if itself(connection):
+        if is_to_itself(connection):
             return Step(INGRESS, True, "a task reaches itself")
         default = self._default(connection)
-        deciding = self._policies.deciding(target.service, INGRESS)
-        if deciding is None or (deciding.counting and not default.allowed):
+        applicable = self._policies.deciding(target.service, INGRESS)
+        if applicable is None or (applicable.counting and not default.allowed):
             return default
         if source.kind == OUTSIDE and not default.allowed:
             return default  # what is not exposed is not opened by policies
-        found = self._allowing(deciding, INGRESS, connection)
+        found = self._first_allowing_rule(applicable, INGRESS, connection)
         if found is not None and not found[1].peers and not default.allowed and not self._in_common(connection):
             return default
         description = f"{source.label} to {target.label}"
-        if deciding.counting:
-            step = _judged(INGRESS, deciding, found, description)
+        if applicable.counting:
+            step = _verdict_step(INGRESS, applicable, found, description)
             return Step(INGRESS, True, default.rule, step.would)
         if found is None and (silent := self._without_consent(connection)):
             return Step(INGRESS, False, f"no egress rule of {source.label} names tenant {silent}: both must agree")
-        return _judged(INGRESS, deciding, found, description)
+        return _verdict_step(INGRESS, applicable, found, description)
 
     def _without_consent(self, connection: Connection) -> str:
         """Returns the target's tenant if the source's egress rules must name it but do not, or else ""."""
-        source, target = connection.source.service, connection.target.service
+        source = connection.source.service
+        target = connection.target.service
         if source is None or target is None or not self._policies.separates(source.tenant, target.tenant):
             return ""
         return "" if self._policies.agrees(source, target.tenant) else target.tenant
 
-    def _allowing(
-        self, deciding: Deciding, direction: str, connection: Connection
+    def _first_allowing_rule(
+        self, applicable: ApplicablePolicies, direction: str, connection: Connection
     ) -> tuple[Policy, PolicyRule, int] | None:
         """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
         other = connection.source if direction == INGRESS else connection.target
         plain = None
-        for policy in deciding.policies:
+        for policy in applicable.policies:
             for number, rule in enumerate(policy.rules(direction) or (), start=1):
                 if rule.ports and not any(port.covers(connection.protocol, connection.port) for port in rule.ports):
                     continue
@@ -218,11 +221,12 @@ class World:
 
     def _default(self, connection: Connection) -> Step:
         """Returns the ingress decision that applies without policies."""
-        source, target = connection.source, connection.target
+        source = connection.source
+        target = connection.target
         if connection.published:
             return Step(INGRESS, True, "published ports are open to all")
         if source.kind == OUTSIDE:
-            trusted = next((cidr for cidr in self._trusted if within(source.address, cidr)), "")
+            trusted = next((cidr for cidr in self._trusted if is_in_cidr(source.address, cidr)), "")
             if trusted:
                 return Step(INGRESS, True, f"the cluster trusts {trusted}")
             return Step(INGRESS, False, "from outside only published ports can be reached")
@@ -240,7 +244,7 @@ class World:
         return [network for network in known if not (connection.ipv6 and network.ipv6_disabled)]
 
 
-def itself(connection: Connection) -> bool:
+def is_to_itself(connection: Connection) -> bool:
     return connection.source.kind == connection.target.kind == TASK and (
         connection.source.address == connection.target.address
     )
@@ -249,12 +253,12 @@ def itself(connection: Connection) -> bool:
 def _peer_matches(peer: Peer, other: Party, policies: Policies) -> bool:
     if peer.services is not None:
         return other.kind == TASK and other.service is not None and policies.finds(peer.services, other.service)
-    if other.kind == TASK or peer.remote is not None or not within(other.address, peer.cidr):
+    if other.kind == TASK or peer.remote is not None or not is_in_cidr(other.address, peer.cidr):
         return False
-    return not any(within(other.address, cidr) for cidr in peer.excepted)
+    return not any(is_in_cidr(other.address, cidr) for cidr in peer.excepted)
 
 
-def within(address: str, cidr: str) -> bool:
+def is_in_cidr(address: str, cidr: str) -> bool:
     """Returns whether `address` is in `cidr`. The two may be of different families."""
     network = _network(cidr)
     parsed = ipaddress.ip_address(address)
@@ -266,17 +270,19 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     return ipaddress.ip_network(cidr)
 
 
-def _judged(direction: str, deciding: Deciding, found: tuple[Policy, PolicyRule, int] | None, words: str) -> Step:
-    names = ", ".join(policy.name for policy in deciding.policies)
-    ending = "ies" if len(deciding.policies) > 1 else "y"
+def _verdict_step(
+    direction: str, applicable: ApplicablePolicies, found: tuple[Policy, PolicyRule, int] | None, description: str
+) -> Step:
+    names = ", ".join(policy.name for policy in applicable.policies)
+    ending = "ies" if len(applicable.policies) > 1 else "y"
     if found is not None:
         policy, _, number = found
-        return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {words}")
-    if deciding.counting:
+        return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {description}")
+    if applicable.counting:
         return Step(
             direction,
             True,
             f"polic{ending} {names} only count{'s' if len(ending) == 1 else ''}",
-            f"no rule of polic{ending} {names} allows it ({words})",
+            f"no rule of polic{ending} {names} allows it ({description})",
         )
-    return Step(direction, False, f"no {direction} rule of polic{ending} {names} allows it: {words}")
+    return Step(direction, False, f"no {direction} rule of polic{ending} {names} allows it: {description}")

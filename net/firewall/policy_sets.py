@@ -50,22 +50,23 @@ class PolicyElements:
         change: Change,
         steps: Steps,
         families: tuple[Family, ...],
-        anew: bool,
+        rebuild: bool,
     ) -> None:
-        """Adds the updates to `steps`. `index` must already be at `desired`. Pass `anew` if the families changed."""
+        """Adds the updates to `steps`. `index` must already be at `desired`. Pass `rebuild` if the families changed."""
         touched = set(change.services)
         if change.policies:
             self.policies = Policies(desired.policies, desired.isolated_tenants)
         if change.tasks:
-            before, self._local = self._local, _by_service(desired.tasks)
+            before = self._local
+            self._local = _by_service(desired.tasks)
             known = before.keys() | self._local.keys()
             touched.update(service_id for service_id in known if before.get(service_id) != self._local.get(service_id))
-        if change.policies or change.networks or anew:
+        if change.policies or change.networks or rebuild:
             # Networks matter only to the groups of local tasks.
-            touched.update(self._known(index) if change.policies or anew else self._local)
-            self.changed |= change.policies or anew or index.has_members(change.networks)
+            touched.update(self._known(index) if change.policies or rebuild else self._local)
+            self.changed |= change.policies or rebuild or index.has_members(change.networks)
         regrouped = [self._regroup(service_id, index) for service_id in touched]
-        groups_changed = anew or (any(regrouped) and self._uses.keys() != self._numbers.keys())
+        groups_changed = rebuild or (any(regrouped) and self._uses.keys() != self._numbers.keys())
         if groups_changed:
             in_use = self._uses.keys()
             self._number(in_use)
@@ -74,8 +75,8 @@ class PolicyElements:
             if wanted != self._selectors:
                 self._selectors = wanted
                 touched |= self._known(index)
-            made = {} if anew else self._chains
-            self._chains = {group: made.get(group) or nft_chains(group, families) for group in in_use}
+            old_chains = {} if rebuild else self._chains
+            self._chains = {group: old_chains.get(group) or nft_chains(group, families) for group in in_use}
         self._step(touched, index, steps, others=groups_changed)
 
     @property
@@ -112,7 +113,7 @@ class PolicyElements:
                 if group.direction == direction
             }
             steps.fixed_set(f"{direction}_groups", of_direction)
-        chains = {name: chain for made in self._chains.values() for name, chain in made.items()}
+        chains = {name: chain for chains in self._chains.values() for name, chain in chains.items()}
         for name, chain in chains.items():
             steps.chain(name, chain)
         steps.elements(removed, added)
@@ -124,7 +125,8 @@ class PolicyElements:
 
     def _regroup(self, service_id: str, index: DesiredIndex) -> bool:
         """Recomputes the groups of a service's tasks, and returns whether they changed."""
-        before, after = self.frontends.get(service_id), index.frontends.get(service_id)
+        before = self.frontends.get(service_id)
+        after = index.frontends.get(service_id)
         if after is not None:
             self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
             self.frontends[service_id] = after

@@ -47,30 +47,31 @@ class TenantLimits:
     ) -> None:
         desired = index.desired
         assert desired is not None
-        was_active, self._active = self._active, desired.config.strict and bool(desired.isolated_tenants)
+        was_active = self._active
+        self._active = desired.config.strict and bool(desired.isolated_tenants)
         if not self._active:
             steps.remove_chains(filter(steps.has_chain, CHAINS))
             return
-        anew = change.settings or not was_active
-        if anew:
+        rebuild = change.settings or not was_active
+        if rebuild:
             self._published = {}
-        ports_changed = self._follow_ports(index, index.frontends if anew else change.services)
-        if anew or change.tasks or change.policies:
+        ports_changed = self._follow_ports(index, index.frontends if rebuild else change.services)
+        if rebuild or change.tasks or change.policies:
             exempt = (task.address for task in desired.tasks if task.tenant not in desired.isolated_tenants)
             steps.whole_set(_EXEMPT, dict.fromkeys(map(packed, exempt)), ADDRESSES)
-        if anew or change.hosts:
+        if rebuild or change.hosts:
             addresses = [
                 address for host in (desired.local, *desired.hosts) for address in addresses_of(desired.config, host)
             ]
             _set_by_family(steps, _HOSTS, "underlays", map(packed, (*addresses, *desired.floating_addresses)))
-        if anew or change.hosts or ports_changed:
+        if rebuild or change.hosts or ports_changed:
             ports = [port for service_ports in self._published.values() for port in service_ports]
             keys = (port_key_bytes(port.protocol, port.published) for port in ports if not port.address)
             steps.whole_set(_PUBLISHED, dict.fromkeys(keys), FIXED_SETS["host_ports"])
             _set_by_family(steps, _OPEN_AT, "cluster_ports", _open_at(desired, ports))
-        if anew:
-            inward = (*_unrestricted(families, veths), *_input(families))
-            onward = (*_unrestricted(families, veths), *_forward(families))
+        if rebuild:
+            inward = (*_unrestricted_rules(families, veths), *_input(families))
+            onward = (*_unrestricted_rules(families, veths), *_forward(families))
             steps.chain(CHAINS[0], Chain(inward, Hook("filter", INPUT, _BEFORE_POLICIES)))
             steps.chain(CHAINS[1], Chain(onward, Hook("filter", FORWARD, _BEFORE_POLICIES)))
 
@@ -106,7 +107,7 @@ def _set_by_family(steps: Steps, name: str, shaped_like: str, keys: Iterable[byt
         steps.whole_set(name + suffix, {key: None for key in unique if len(key) == shape.key_bytes}, shape)
 
 
-def _unrestricted(families: Sequence[Family], veths: str) -> Iterator[Rule]:
+def _unrestricted_rules(families: Sequence[Family], veths: str) -> Iterator[Rule]:
     yield rule("not from a task of this host", nft.from_interface(veths, unequal=True), _ACCEPT)
     yield rule("replies", nft.is_reply(), _ACCEPT)
     yield rule("TCP that opens no connection", nft.tcp_begins(no=True), _ACCEPT)

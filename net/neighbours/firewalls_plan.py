@@ -38,7 +38,7 @@ class OtherChain:
 
 
 @dataclass(frozen=True)
-class Opening:
+class RuleInsertion:
     """Describes a rule to add: at the end of a chain, or before a rule of it."""
 
     chain: ChainKey
@@ -64,19 +64,19 @@ def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
     }
 
 
-def closed(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
+def closed_chains(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
     """Yields the base chains that drop or reject by default."""
     for chain in chains:
         if chain.hook in (FORWARD, INPUT) and (chain.drops or any(rule.final for rule in chain.rules)):
             yield chain
 
 
-def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[Opening], list[tuple[ChainKey, int]]]:
+def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertion], list[tuple[ChainKey, int]]]:
     """Returns the rules to add, and the chains and handles of our rules to remove."""
     wanted = openings(prefix)
     by_key = {chain.key: chain for chain in chains}
-    places = {place.key: base.hook for base in closed(chains) for place in [_place(base, by_key)]}
-    add: list[Opening] = []
+    places = {place.key: base.hook for base in closed_chains(chains) for place in [_place(base, by_key)]}
+    add: list[RuleInsertion] = []
     remove: list[tuple[ChainKey, int]] = []
     for chain in chains:
         ours = [rule for rule in chain.rules if rule.opening >= 0]
@@ -84,14 +84,14 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[Opening], li
         if hook is None:
             remove += [(chain.key, rule.handle) for rule in ours]
             continue
-        before = _before(chain)
+        before = _insertion_index(chain)
         effective = chain.rules[: before if before is not None else len(chain.rules)]
         if [rule.opening for rule in ours] == [*range(len(wanted[hook]))] and set(ours) <= set(effective):
             continue
         remove += [(chain.key, rule.handle) for rule in ours]
         others = [rule for rule in chain.rules[before:] if rule.opening < 0] if before is not None else []
         at = others[0].handle if others else 0
-        add += [Opening(chain.key, number, expressions, at) for number, expressions in enumerate(wanted[hook])]
+        add += [RuleInsertion(chain.key, number, expressions, at) for number, expressions in enumerate(wanted[hook])]
     return add, remove
 
 
@@ -110,7 +110,7 @@ def _place(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> OtherChain:
     return base
 
 
-def _before(chain: OtherChain) -> int | None:
+def _insertion_index(chain: OtherChain) -> int | None:
     """Returns the index of the first rule that ours must precede, or None to append them."""
     if chain.key[1] == FIREWALLD:
         return next((number for number, rule in enumerate(chain.rules) if rule.opening < 0), None)

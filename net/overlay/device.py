@@ -25,8 +25,8 @@ from net.overlay.plan import (
     mtu_bytes,
     overlay_of,
     overlay_of_hosts,
+    plan_replacements,
     pool_guards,
-    replacing,
     tunnel_differences,
 )
 from net.overlay.site_plan import INTERNET_MTU_BYTES, SITE_DESTINATIONS, guard_route
@@ -93,13 +93,13 @@ class OverlayDevice:
                 self._netlink.execute(routes.new_route(guard_route(desired.local.address)))
             present = applied or self._observe()
             applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
-        requests, words = _steps(wanted, present)
+        requests, differences = _steps(wanted, present)
         refused = [error for _, error in self._netlink.execute_all(requests) if not _harmless(error)]
         if refused:
             raise refused[0]
         self._applied = applied
         self._basis = basis
-        return found + words
+        return found + differences
 
     def differences(self, desired: DesiredNetwork) -> list[str]:
         """Describes what `apply` with `compare` would repair. Changes nothing."""
@@ -109,8 +109,8 @@ class OverlayDevice:
         config = desired.config
         local = desired.local
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
-        words = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
-        found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in words for text in part))
+        differences = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
+        found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in differences for text in part))
         requests, missing = _steps(
             overlay_of(self._possible(desired), link.number, self.wireguard, self.path_mtus), self._observe()
         )
@@ -137,21 +137,21 @@ class OverlayDevice:
         local = desired.local
         self.underlay_bytes = self.underlay_mtu_bytes(desired)
         self.mtu_bytes = mtu_bytes(config.mtu_bytes, self.underlay_bytes - overhead_bytes(desired), local.address)
-        lacking = ipv6_support.lacking(desired, self.mtu_bytes)
-        if lacking and lacking != self.ipv6_lacking:
-            log.warning("%s", lacking)
-        self.ipv6_lacking = lacking
-        self.ipv6_prefix = "" if lacking else config.ipv6_prefix
+        missing = ipv6_support.unsupported_reason(desired, self.mtu_bytes)
+        if missing and missing != self.ipv6_lacking:
+            log.warning("%s", missing)
+        self.ipv6_lacking = missing
+        self.ipv6_prefix = "" if missing else config.ipv6_prefix
         settings = _settings()
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         found: list[str] = []
         link = self._find(self.name)
         if link is not None:
-            anew, _ = tunnel_differences(link, *shape, settings, self.mtu_bytes)
-            if not anew and not self._change_source(link, desired):
-                anew = ["it is of another family"]
-            if anew:
-                found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in anew))
+            needs_recreation, _ = tunnel_differences(link, *shape, settings, self.mtu_bytes)
+            if not needs_recreation and not self._change_source(link, desired):
+                needs_recreation = ["it is of another family"]
+            if needs_recreation:
+                found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in needs_recreation))
                 self._netlink.execute(links.delete_link(link.number, link.name))
                 link = None
         if link is None:
@@ -163,10 +163,10 @@ class OverlayDevice:
             link = self._find(self.name)
             if link is None:
                 raise NetworkError(f"VXLAN device {self.name} vanished while it was made: is another daemon here?")
-        _, set_only = tunnel_differences(link, *shape, settings, self.mtu_bytes)
+        _, fixable = tunnel_differences(link, *shape, settings, self.mtu_bytes)
         # A loose filter is not reported, but set back: without a default route it drops the packets of outside clients.
-        if set_only or not settings.items() <= link.settings.items():
-            found += of_kind(DEVICE, (f"device {self.name}: {words}" for words in set_only))
+        if fixable or not settings.items() <= link.settings.items():
+            found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in fixable))
             if ipv6_support.is_on(link.name):
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(
@@ -299,9 +299,9 @@ def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]
 
     The routes into WireGuard come before the FDB entries that need them, and go after those, or packets would be lost.
     """
-    old_routes, new_routes = replacing(wanted.routes, present.routes)
-    old_neighbours, new_neighbours = replacing(wanted.neighbours, present.neighbours)
-    old_forwardings, new_forwardings = replacing(wanted.forwardings, present.forwardings)
+    old_routes, new_routes = plan_replacements(wanted.routes, present.routes)
+    old_neighbours, new_neighbours = plan_replacements(wanted.neighbours, present.neighbours)
+    old_forwardings, new_forwardings = plan_replacements(wanted.forwardings, present.forwardings)
     removals = [rules.delete_rule(rule) for rule in present.rules - wanted.rules]
     removals += [routes.delete_route(route) for route in old_routes if not is_inner_route(route)]
     removals += [routes.delete_neighbour(neighbour) for neighbour in old_neighbours]

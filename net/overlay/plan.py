@@ -74,8 +74,8 @@ class _Family(NamedTuple):
 
     number: int
     everywhere: str
-    address: Callable[[str], str]  # of an IPv4 address of ours
-    block: Callable[[str], str]  # of a block or pool
+    address: Callable[[str], str]  # converts a cluster IPv4 address
+    block: Callable[[str], str]  # converts a block or pool
 
 
 def _families(ipv6_prefix: str) -> list[_Family]:
@@ -93,8 +93,6 @@ def overlay_of(
 
     `wireguard` is the device below it if hosts encrypt. `path_mtus` has the MTU, by node id, of each path that cannot
     carry full-size packets.
-
-    `path_mtus`: by node id, of hosts that no packet of the device's full size reaches.
     """
     overlay = overlay_of_hosts(desired, desired.hosts, device, path_mtus)
     overlay.addresses.add(Address(GATEWAY_ADDRESS, SCOPE_LINK, device))
@@ -180,27 +178,27 @@ def tunnel_differences(
     link: Link, vxlan_id: int, port: int, local: str, mac: str, settings: dict[int, int], mtu: int
 ) -> tuple[list[str], list[str]]:
     """Describes the differences that require recreating the device, and those that can be fixed in place."""
-    anew = []
+    needs_recreation = []
     if link.kind != "vxlan":
-        anew.append(f"it is of kind {link.kind or 'unknown'}")
+        needs_recreation.append(f"it is of kind {link.kind or 'unknown'}")
     elif (link.vxlan_id, link.vxlan_port) != (vxlan_id, port) or not may_change_local(link.vxlan_local, local):
-        anew.append(f"it has id {link.vxlan_id}, port {link.vxlan_port}, local address {link.vxlan_local}")
+        needs_recreation.append(f"it has id {link.vxlan_id}, port {link.vxlan_port}, local address {link.vxlan_local}")
     elif link.vxlan_learning:
-        anew.append("it learns addresses")
-    set_only = []
+        needs_recreation.append("it learns addresses")
+    fixable = []
     if not link.up:
-        set_only.append("it is down")
-    if not anew and link.vxlan_local != local:
-        set_only.append(f"its local address is {link.vxlan_local or 'any'}")
+        fixable.append("it is down")
+    if not needs_recreation and link.vxlan_local != local:
+        fixable.append(f"its local address is {link.vxlan_local or 'any'}")
     if link.mac != mac:
-        set_only.append(f"its MAC is {link.mac}")
+        fixable.append(f"its MAC is {link.mac}")
     if link.mtu_bytes != mtu:
-        set_only.append(f"its MTU is {link.mtu_bytes}")
+        fixable.append(f"its MTU is {link.mtu_bytes}")
     for number, value in settings.items():
         present = link.settings.get(number)
         if present != value and (number, present) != (CONF_REVERSE_PATH_FILTER, LOOSE_FILTER):
-            set_only.append(f"{CONF_NAMES[number]} is {present}")
-    return anew, set_only
+            fixable.append(f"{CONF_NAMES[number]} is {present}")
+    return needs_recreation, fixable
 
 
 def may_change_local(present: str, wanted: str) -> bool:
@@ -208,7 +206,7 @@ def may_change_local(present: str, wanted: str) -> bool:
     return not present or not wanted or (":" in present) == (":" in wanted)
 
 
-def replacing(desired: set[K], observed: Iterable[K]) -> tuple[list[K], list[K]]:
+def plan_replacements(desired: set[K], observed: Iterable[K]) -> tuple[list[K], list[K]]:
     """Returns the items to remove and those to write. One replaced under the same key needs no removal."""
     present = set(observed)
     write = desired - present

@@ -33,7 +33,7 @@ GREET_KEEPALIVE_SECONDS = 25
 
 
 @dataclass
-class _Known:
+class _AppliedState:
     """Holds the last applied state of a device."""
 
     epoch: int
@@ -54,7 +54,7 @@ class WireGuard:
         self._prefix = prefix
         self._keys = keys
         self._links = WireGuardLinks(run_folder)
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _AppliedState] = {}
         self._looked_for_left = False
 
     def close(self) -> None:
@@ -83,7 +83,7 @@ class WireGuard:
             try:
                 if compare or known is None or known.epoch != device.epoch:
                     mtu_bytes = underlay_mtu_bytes() - overhead_bytes(desired)
-                    known, repairs = self._mend(device, mtu_bytes)
+                    known, repairs = self._repair(device, mtu_bytes)
                     found += [Difference(DEVICE, f"device {device.name}: {text}") for text in repairs]
                 self._tell(device, known, in_use=device.epoch == desired.config.encryption.sending)
             except (NetworkError, OSError) as error:
@@ -112,10 +112,10 @@ class WireGuard:
         self._keys.keep_only(())
         self.problem = ""
 
-    def _mend(self, device: Device, mtu_bytes: int) -> tuple[_Known, list[str]]:
+    def _repair(self, device: Device, mtu_bytes: int) -> tuple[_AppliedState, list[str]]:
         repairs = []
-        link, observed, implementation, made = self._links.ensure(device.name)
-        if made:
+        link, observed, implementation, was_created = self._links.ensure(device.name)
+        if was_created:
             self._known.pop(device.name, None)
             repairs.append("it was missing")
         private_key = self._keys.private(device.epoch)
@@ -128,15 +128,15 @@ class WireGuard:
         known = self._known.get(device.name)
         if known is None or known.number != link.number:
             implementation.came_up(device.name, device.port)
-            known = _Known(device.epoch, self._keys.public(device.epoch), link.number, implementation)
+            known = _AppliedState(device.epoch, self._keys.public(device.epoch), link.number, implementation)
         elif observed.peers.keys() != known.told.keys():
             repairs.append("its peers were changed")
         known.told = {key: peer for key, peer in known.told.items() if key in observed.peers}
-        self._calm(device.name, known)
+        self._disable_keepalives(device.name, known)
         self._drop(device, known, observed)
         return known, repairs
 
-    def _tell(self, device: Device, known: _Known, *, in_use: bool) -> None:
+    def _tell(self, device: Device, known: _AppliedState, *, in_use: bool) -> None:
         """Updates the device's peers, and starts handshakes with new ones by enabling keepalives.
 
         Otherwise the first packets would wait for the handshake. Two simultaneous handshakes cancel each other, and
@@ -158,7 +158,7 @@ class WireGuard:
         self._known[device.name] = known
 
     @staticmethod
-    def _drop(device: Device, known: _Known, observed: Observed) -> None:
+    def _drop(device: Device, known: _AppliedState, observed: Observed) -> None:
         """Removes unknown peers, left by an earlier epoch or added by another program."""
         unknown_keys = [key for key in observed.peers if key not in device.peers]
         if unknown_keys:
@@ -166,7 +166,7 @@ class WireGuard:
             known.told = {key: peer for key, peer in known.told.items() if key in device.peers}
 
     @staticmethod
-    def _calm(name: str, known: _Known) -> None:
+    def _disable_keepalives(name: str, known: _AppliedState) -> None:
         """Disables the keepalives that triggered the first handshakes, so that idle hosts send nothing."""
         remaining = [peer for peer in known.greeted if peer.public_key in known.told]
         if remaining:

@@ -18,10 +18,10 @@ from net.probes.mtu_plan import (
     PROBE_SECONDS_MAX,
     ROUND_SECONDS,
     SEARCH_AGAIN_SECONDS,
-    Reduced,
+    ReducedPath,
     largest_bytes,
     least_bytes,
-    narrowed,
+    narrow_range,
     route_mtu_bytes,
     sample,
     search_probe_seconds,
@@ -42,7 +42,7 @@ class PathMtu:
     """Probes this host's paths. `apply` receives the route MTUs by node id, only for paths with a reduced MTU."""
 
     def __init__(self, probe: Probe, sizes: Sizes, apply: Callable[[Mapping[str, int]], Awaitable[None]]) -> None:
-        self.reduced: dict[str, Reduced] = {}  # by node id
+        self.reduced: dict[str, ReducedPath] = {}  # by node id
         self._probe = probe
         self._sizes = sizes
         self._apply = apply
@@ -77,13 +77,13 @@ class PathMtu:
         largest = largest_bytes(desired, overlay_bytes, underlay_bytes)
         async with trio.open_nursery() as nursery:
             for host in sample(others, number, self.reduced):
-                nursery.start_soon(self._look, host, largest)
+                nursery.start_soon(self._probe_host, host, largest)
         wanted = {node_id: route_mtu_bytes(desired, path.packet_bytes) for node_id, path in self.reduced.items()}
         if wanted != self._applied:
             await self._apply(wanted)
             self._applied = wanted
 
-    async def _look(self, host: Host, largest: int) -> None:
+    async def _probe_host(self, host: Host, largest: int) -> None:
         before = self.reduced.get(host.node_id)
         if await self._answers(host, largest, copies=1) is not None:
             self._note(host, None)
@@ -102,7 +102,7 @@ class PathMtu:
             self._note(host, None)
             return
         seconds = search_probe_seconds(rtt_seconds)
-        self._note(host, Reduced(await self._search(host, least, largest, seconds), now))
+        self._note(host, ReducedPath(await self._search(host, least, largest, seconds), now))
 
     async def _search(self, host: Host, through: int, swallowed: int, seconds: float) -> int:
         while tried := sections(through, swallowed):
@@ -110,7 +110,7 @@ class PathMtu:
             async with trio.open_nursery() as nursery:
                 for size in tried:
                     nursery.start_soon(self._try, host, size, seconds, answered)
-            through, swallowed = narrowed(tried, answered, through, swallowed)
+            through, swallowed = narrow_range(tried, answered, through, swallowed)
         return through
 
     async def _try(self, host: Host, size: int, seconds: float, answered: set[int]) -> None:
@@ -136,7 +136,7 @@ class PathMtu:
                 nursery.start_soon(one)
         return found[0] if found else None
 
-    def _note(self, host: Host, found: Reduced | None) -> None:
+    def _note(self, host: Host, found: ReducedPath | None) -> None:
         before = self.reduced.get(host.node_id)
         if found is None:
             if before is not None:

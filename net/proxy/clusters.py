@@ -10,11 +10,11 @@ from net.proxy.backend_tls import transport_to
 from net.proxy.messages import TO_SERVERS, response_limits
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
 from net.proxy.parts import Lacking, Parts
-from net.proxy.syntax import Json, extension, seconds, socket_address, some, typed
+from net.proxy.syntax import Json, extension, seconds, socket_address, truthy_fields, typed
 from net.proxy.web_page import WEB_PAGE
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
 from proto.objects_pb2 import Endpoint, Frontend
-from spec.http.backends import Speaks, speaks
+from spec.http.backends import BackendProtocol, backend_protocol
 from spec.rollout import MILLION
 
 IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that they close at that moment would fail
@@ -33,7 +33,7 @@ KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes":
 # TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
 _FORGET_AT_CLOSE = {"level": 6, "name": 8, "int_value": -1}
 # Where other regions can stand in, all tasks or gateways may be ejected; only then are they all tried again.
-EJECTING: Json = {
+EJECTION_SETTINGS: Json = {
     "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
     "outlier_detection": {
         "split_external_local_origin_errors": True,
@@ -47,7 +47,7 @@ EJECTING: Json = {
         "max_ejection_percent": 100,
     },
 }
-WHOLLY_FIRST = {"policy": {"overprovisioning_factor": 1_000_000}}  # no failover while one endpoint is healthy
+STRICT_PRIORITY = {"policy": {"overprovisioning_factor": 1_000_000}}  # no failover while one endpoint is healthy
 Way = Route | RouteBackend | RouteMirror
 HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
@@ -65,8 +65,8 @@ def cluster_of(
         raise Lacking  # a rollback took it away
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
     meshed = port == mesh_port(target)
-    spoken = speaks(http, way)
-    if not meshed and spoken != speaks(http):
+    spoken = backend_protocol(http, way)
+    if not meshed and spoken != backend_protocol(http):
         tls = spoken.tls.SerializeToString(deterministic=True) if spoken.tls is not None else b""
         name += f"/h{1 + spoken.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
 
@@ -75,8 +75,8 @@ def cluster_of(
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         config = {
             **(_through_mesh(own, name, target, caller) if secured else _direct(own, name, target, spoken)),
-            **_balanced(own, name, target, MESH_IN_PORT if meshed else port),
-            **some(lb_subset_config=http.canary_header and subsets),
+            **_balanced_cluster(own, name, target, MESH_IN_PORT if meshed else port),
+            **truthy_fields(lb_subset_config=http.canary_header and subsets),
         }
         if not secured and not spoken.http2:
             _add_single_use(own, config)
@@ -91,11 +91,11 @@ def single_use_name(cluster: str) -> str:
     return f"{cluster}/once"
 
 
-def _add_single_use(parts: Parts, made: Json) -> None:
-    name = single_use_name(made["name"])
-    options = made["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
+def _add_single_use(parts: Parts, config: Json) -> None:
+    name = single_use_name(config["name"])
+    options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
     once = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
-    parts.clusters[name] = made | {
+    parts.clusters[name] = config | {
         "name": name,
         "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options | {"common_http_protocol_options": once}},
         "upstream_bind_config": {"socket_options": [_FORGET_AT_CLOSE]},
@@ -110,22 +110,24 @@ def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
         circuit_breakers=breakers(target.http),
         upstream_connection_options={"tcp_keepalive": KEEPALIVE},
         per_connection_buffer_limit_bytes=TCP_BUFFER_BYTES_MAX,
-        **_balanced(parts, name, target, port),
+        **_balanced_cluster(parts, name, target, port),
     )
 
 
-def _balanced(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+def _balanced_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     assignment = _assignment(parts, name, target, port)
     outliers = _outliers(target.http)
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
     if not target.export.failover:
         return config | {"load_assignment": assignment, "outlier_detection": outliers}
-    eager = EJECTING["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
+    eager = EJECTION_SETTINGS["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
     own = {key: outliers[key] for key in ("consecutive_5xx", "enforcing_consecutive_5xx", "base_ejection_time")}
-    return config | EJECTING | {"load_assignment": assignment | WHOLLY_FIRST, "outlier_detection": eager | own}
+    return (
+        config | EJECTION_SETTINGS | {"load_assignment": assignment | STRICT_PRIORITY, "outlier_detection": eager | own}
+    )
 
 
-def _direct(parts: Parts, name: str, target: Frontend, spoken: Speaks) -> Json:
+def _direct(parts: Parts, name: str, target: Frontend, spoken: BackendProtocol) -> Json:
     config = plain_cluster(parts, name, target.http, http2=spoken.http2)
     if spoken.tls is not None:
         config["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
@@ -149,7 +151,7 @@ def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
     return name
 
 
-def tunnelling(parts: Parts, cluster: str) -> str:
+def add_tunnel_cluster(parts: Parts, cluster: str) -> str:
     """Adds a copy of the cluster for tunnels, and returns its name.
 
     It uses HTTP/2, which supports half-close. Tunnels share no connection, so a stalled one blocks no other.
@@ -190,7 +192,7 @@ def plain_cluster(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: 
     options = typed(
         HTTP_OPTIONS,
         explicit_http_config={protocol: TO_SERVERS[protocol]},
-        common_http_protocol_options=some(
+        common_http_protocol_options=truthy_fields(
             **response_limits(parts.settings),
             idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
             max_requests_per_connection=http.connection_requests_max,
@@ -240,7 +242,7 @@ def _outliers(http: Http) -> Json:
 def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     ready = sorted(
         (endpoint for endpoint in parts.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
-        key=lambda e: e.address,
+        key=lambda endpoint: endpoint.address,
     )
     groups: dict[bool, list[Json]] = {}
     for task, weight in zip(ready, weights(target, ready), strict=True):

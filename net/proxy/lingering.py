@@ -40,13 +40,13 @@ end
 """
 
 
-def lingering(parts: Parts, route: Route) -> Iterator[Json]:
+def delay_filters(parts: Parts, route: Route) -> Iterator[Json]:
     """Yields the filter that delays refusals, if the route needs it. It must come first."""
     if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
-        yield pausing(parts)
+        yield pause_filter(parts)
 
 
-def pausing(parts: Parts) -> Json:
+def pause_filter(parts: Parts) -> Json:
     parts.clusters[PAUSE] = syntax.own_cluster(PAUSE, parts.settings.folder / SOCKET)
     return syntax.script(PAUSE, _SCRIPT)
 
@@ -61,5 +61,7 @@ def pause_listeners(parts: Parts) -> list[Json]:
         http_filters=[wait, http_filter("router.v3.Router")],
     )
     address = syntax.pipe(parts.settings.folder / SOCKET)
-    made = typed("config.listener.v3.Listener", name=PAUSE, address=address, filter_chains=[{"filters": [manager]}])
-    return [made] if PAUSE in parts.clusters else []
+    new_listener = typed(
+        "config.listener.v3.Listener", name=PAUSE, address=address, filter_chains=[{"filters": [manager]}]
+    )
+    return [new_listener] if PAUSE in parts.clusters else []

@@ -70,7 +70,7 @@ class Unpacking:
                     parts = renamed(parts_of(entry.name), first, name)
                     if parts:
                         self._finish_folders(parts)
-                        with naming(entry.name if self.exact else "/".join(parts)):
+                        with errors_naming(entry.name if self.exact else "/".join(parts)):
                             if self.before_file is not None and entry.isreg() and entry.sparse is None:
                                 self.before_file(entry.size)
                             self._take(archive, entry, regions, parts, first, name)
@@ -125,14 +125,14 @@ class Unpacking:
         """Sets the metadata of each new folder once no more entries go into it."""
         while self._made and next_parts[: len(self._made[-1][0])] != self._made[-1][0]:
             parts, entry = self._made.pop()
-            with suppress(*() if self.exact else (OSError,)), naming(entry.name), self._open(parts) as folder:
+            with suppress(*() if self.exact else (OSError,)), errors_naming(entry.name), self._open(parts) as folder:
                 self._describe(folder, entry)
 
     def _file(
         self, archive: tarfile.TarFile, entry: tarfile.TarInfo, regions: Sequence[tar_sparse.Region], parts: list[str]
     ) -> None:
-        with self._placed(parts) as (folder, temporary):
-            made = os.open(
+        with self._temporary_name(parts) as (folder, temporary):
+            descriptor = os.open(
                 temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=folder
             )
             try:
@@ -143,18 +143,18 @@ class Unpacking:
                         if not view:
                             raise tarfile.ReadError("unexpected end of data")
                         while view:
-                            written = os.pwrite(made, view, offset)
+                            written = os.pwrite(descriptor, view, offset)
                             view = view[written:]
                             offset = offset + written
                     self.byte_count += length
                 if entry.sparse is not None:
-                    os.ftruncate(made, entry.size)
-                self._describe(made, entry)
+                    os.ftruncate(descriptor, entry.size)
+                self._describe(descriptor, entry)
             finally:
-                os.close(made)
+                os.close(descriptor)
 
     def _special(self, entry: tarfile.TarInfo, parts: list[str]) -> None:
-        with self._placed(parts) as (folder, temporary):
+        with self._temporary_name(parts) as (folder, temporary):
             if entry.issym():
                 os.symlink(entry.linkname, temporary, dir_fd=folder)
             elif entry.isfifo():
@@ -165,28 +165,28 @@ class Unpacking:
             if (owner := self.owner(entry.uid, entry.gid)) is not None:
                 os.chown(temporary, *owner, dir_fd=folder, follow_symlinks=False)
             if self.exact:
-                made = os.open(temporary, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+                descriptor = os.open(temporary, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
                 try:
-                    self._set_attributes(f"/proc/self/fd/{made}", entry)
+                    self._set_attributes(f"/proc/self/fd/{descriptor}", entry)
                     if not entry.issym():
-                        Path(f"/proc/self/fd/{made}").chmod(self._mode(entry))
+                        Path(f"/proc/self/fd/{descriptor}").chmod(self._mode(entry))
                 finally:
-                    os.close(made)
+                    os.close(descriptor)
             os.utime(temporary, ns=_times(entry), dir_fd=folder, follow_symlinks=False)
 
-    def _describe(self, made: int, entry: tarfile.TarInfo) -> None:
+    def _describe(self, descriptor: int, entry: tarfile.TarInfo) -> None:
         """Sets a file's metadata. The owner comes first, because chown clears set-user-ID bits and capabilities."""
         if (owner := self.owner(entry.uid, entry.gid)) is not None:
-            os.fchown(made, *owner)
+            os.fchown(descriptor, *owner)
         if self.exact:
-            self._set_attributes(made, entry)
-        os.fchmod(made, self._mode(entry))
-        os.utime(made, ns=_times(entry))
+            self._set_attributes(descriptor, entry)
+        os.fchmod(descriptor, self._mode(entry))
+        os.utime(descriptor, ns=_times(entry))
 
-    def _set_attributes(self, made: int | str, entry: tarfile.TarInfo) -> None:
+    def _set_attributes(self, created_file: int | str, entry: tarfile.TarInfo) -> None:
         for name, value in tar_attributes.attributes_of(entry.pax_headers).items():
             try:
-                os.setxattr(made, name, value)
+                os.setxattr(created_file, name, value)
             except OSError as error:
                 needed = self.needs_attributes and tar_attributes.is_essential(name)
                 if tar_attributes.is_plain_mode(name, value):
@@ -202,7 +202,7 @@ class Unpacking:
     def _hard_link(self, source: list[str], parts: list[str]) -> None:
         if not source:
             raise CopyRefused(f"the archive's entry {'/'.join(parts)} is a link to what is not in it")
-        with self._open(source[:-1]) as there, self._placed(parts) as (folder, temporary):
+        with self._open(source[:-1]) as there, self._temporary_name(parts) as (folder, temporary):
             os.link(source[-1], temporary, src_dir_fd=there, dst_dir_fd=folder, follow_symlinks=False)
 
     def _mode(self, entry: tarfile.TarInfo) -> int:
@@ -228,7 +228,7 @@ class Unpacking:
             os.close(folder)
 
     @contextmanager
-    def _placed(self, parts: list[str]) -> Iterator[tuple[int, str]]:
+    def _temporary_name(self, parts: list[str]) -> Iterator[tuple[int, str]]:
         """Yields a folder and a temporary name in it. Renames the new file to `parts`, or removes it on failure."""
         with self._open(parts[:-1]) as folder:
             temporary = f".fairway-{secrets.token_hex(8)}"
@@ -271,7 +271,7 @@ def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
 
 
 @contextmanager
-def naming(name: str) -> Iterator[None]:
+def errors_naming(name: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

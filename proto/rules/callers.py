@@ -1,4 +1,5 @@
-"""Who may call which gRPC method, with which right, and where it runs: one table for all services.
+"""Declares who may call each gRPC method of every service, with which right, and where it runs.
+
 daemon/node/rpc/access.py enforces who calls, and daemon/access/ the rights.
 
 A method that is not here is refused to everybody, and `python -m proto.generate --check` names it.
@@ -23,7 +24,7 @@ from proto.rules.roles import Verb
 
 
 class Who(enum.Flag):
-    """A caller's part in the cluster, as this host knows it now. A removed host has none."""
+    """Names a caller's role in the cluster, as this host knows it now. A removed host has none."""
 
     ROOT = enum.auto()  # through the host's own Unix socket
     ROOT_OF_WORKER = enum.auto()  # the same, on a host that has no say in the cluster
@@ -40,7 +41,7 @@ HOSTS = Who.VOTER | Who.WORKER
 
 
 class Scope(enum.Enum):
-    """Where an operator needs a method's verb."""
+    """Names the scope in which an operator needs a method's verb."""
 
     CLUSTER = "cluster"
     TENANT = "tenant"  # in the tenant of the call, or in the app that it is about
@@ -48,7 +49,7 @@ class Scope(enum.Enum):
 
 
 class ServedBy(enum.Enum):
-    """Which voter serves a method of Control."""
+    """Says which voter serves a method of Control."""
 
     LEADER = enum.auto()
     CURRENT_VOTER = enum.auto()  # any that is up to date, so that a call about a running task outlasts the leader
@@ -66,7 +67,7 @@ class Rule:
     feature: str = ""  # a plural that says what needs that level
 
 
-def _each(callers: Who, names: str, *, mutates: bool = True) -> dict[str, Rule]:
+def _same_rule(callers: Who, names: str, *, mutates: bool = True) -> dict[str, Rule]:
     return dict.fromkeys(names.split(), Rule(callers, mutates))
 
 
@@ -81,7 +82,7 @@ def _changes(verb: Verb, scope: Scope, names: str, served_by: ServedBy = ServedB
 # Service -> method. Whatever acts on tasks, volumes or the state of a host is for voters, which ask on behalf of
 # operators; a worker needs no more than its session, its certificate, images, and what its own tasks mount.
 METHODS: dict[str, dict[str, Rule]] = {
-    "fairway.v1.Local": _each(
+    "fairway.v1.Local": _same_rule(
         LOCAL_ROOT,
         "Initialise Join Leave Status Restore Recover ExamineHost CheckHost "
         "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext Reconnect",
@@ -142,11 +143,11 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_changes(Verb.ADMIN, Scope.CLUSTER, "StartMaintenance SteerMaintenance SetSchedule RemoveSchedule GrowPools"),
     },
     "fairway.v1.Host": {
-        **_each(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations Announce"),
-        **_each(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", mutates=False),
-        **_each(HOSTS, "ListReadyTasks", mutates=False),
-        **_each(HOSTS, "RenewClaims Promise KeepSummary", mutates=False),
-        **_each(
+        **_same_rule(HOSTS, "Session FindLeader RenewCertificate LeaveCluster WriteCopy ReturnRevocations Announce"),
+        **_same_rule(HOSTS, "ReadBlob FindBlobs ReadTaskFiles ReadProxySecrets ListPoints CheckScraper", mutates=False),
+        **_same_rule(HOSTS, "ListReadyTasks", mutates=False),
+        **_same_rule(HOSTS, "RenewClaims Promise KeepSummary", mutates=False),
+        **_same_rule(
             VOTERS,
             """
             ReadRaft Examine ObservePath ReadPolicyCounts ReadMetrics ReadSpace ReadLog ReadUsage ListProcesses CopyFrom
@@ -154,13 +155,15 @@ METHODS: dict[str, dict[str, Rule]] = {
             """,
             mutates=False,
         ),
-        **_each(VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"),
-        **_each(VOTERS, "StoreAudit HoldFault TakeLayers"),
-        **_each(VOTERS, "RunBackupJob CheckBackupTarget", mutates=False),
-        **_each(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey SendProbe AwaitProbes", mutates=False),
+        **_same_rule(
+            VOTERS, "LeaderMoved CollectGarbage Exec StopTask SignalTask CopyTo Forward ImportVolume RunProgram"
+        ),
+        **_same_rule(VOTERS, "StoreAudit HoldFault TakeLayers"),
+        **_same_rule(VOTERS, "RunBackupJob CheckBackupTarget", mutates=False),
+        **_same_rule(VOTERS, "ReadEvents ReadHostRoutes ReadClusterKey SendProbe AwaitProbes", mutates=False),
     },
-    "grpc.health.v1.Health": _each(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
-    "grpc.reflection.v1alpha.ServerReflection": _each(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
+    "grpc.health.v1.Health": _same_rule(LOCAL_ROOT | OPERATORS | HOSTS, "Check List Watch"),
+    "grpc.reflection.v1alpha.ServerReflection": _same_rule(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
 }
 
 # Methods of Control that wait until no host runs a build without them.
@@ -182,11 +185,11 @@ for _level, _feature, _names in (
 
 
 def rule_of(path: str) -> Rule:
-    """Of "/service/method"; nobody may call what is not in the table."""
+    """Returns the rule for "/service/method". Nobody may call a method that is not in the table."""
     _, service, method = path.split("/", 2)
     return METHODS.get(service, {}).get(method, Rule(NOBODY))
 
 
 def undeclared(service: str, methods: Iterable[str]) -> list[str]:
-    """Those of a service's methods that the table lacks."""
+    """Returns the service's methods that are missing from the table."""
     return sorted(set(methods) - METHODS.get(service, {}).keys())

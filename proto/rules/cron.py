@@ -78,15 +78,16 @@ class Cron:
         """Returns the last run time that is after `since_unix_ms` and not after `unix_ms`."""
         for step in (timedelta(hours=1), timedelta(days=1), timedelta(days=32), timedelta(days=367)):
             begin = unix_ms - int(step.total_seconds() * 1000)
-            if begin > since_unix_ms and (found := self._last(begin, unix_ms)) is not None:
+            if begin > since_unix_ms and (found := self._last_run(begin, unix_ms)) is not None:
                 return found
-        return self._last(since_unix_ms, unix_ms)
+        return self._last_run(since_unix_ms, unix_ms)
 
-    def _last(self, since_unix_ms: int, unix_ms: int) -> int | None:
+    def _last_run(self, since_unix_ms: int, unix_ms: int) -> int | None:
         found = None
         moment = self.next_after(since_unix_ms)
         while moment is not None and moment <= unix_ms:
-            found, moment = moment, self.next_after(moment)
+            found = moment
+            moment = self.next_after(moment)
         return found
 
     def _matches(self, day: date) -> bool:
@@ -128,18 +129,18 @@ class Cron:
 
 def parse(text: str, zone: str = "") -> Cron:
     """Parses a schedule. `zone` is an IANA name, or empty for UTC. Raises CronError."""
-    words = _MACROS.get(text.strip().lower(), text).lower().split()
-    if len(words) != len(_FIELDS):
-        raise CronError(f"{text!r} has {len(words)} fields and not five, like '0 3 * * *' (every day at 3:00)")
-    sets = [_values(word, *field) for word, field in zip(words, _FIELDS, strict=True)]
+    fields = _MACROS.get(text.strip().lower(), text).lower().split()
+    if len(fields) != len(_FIELDS):
+        raise CronError(f"{text!r} has {len(fields)} fields and not five, like '0 3 * * *' (every day at 3:00)")
+    sets = [_values(word, *field) for word, field in zip(fields, _FIELDS, strict=True)]
     return Cron(
         tuple(sorted(sets[0])),
         tuple(sorted(sets[1])),
         sets[2],
         sets[3],
         frozenset(day % 7 for day in sets[4]),
-        either_day=not words[2].startswith("*") and not words[4].startswith("*"),
-        by_time=words[1].startswith("*"),
+        either_day=not fields[2].startswith("*") and not fields[4].startswith("*"),
+        by_time=fields[1].startswith("*"),
         zone=parse_zone(zone),
     )
 
@@ -158,7 +159,8 @@ def _values(word: str, name: str, low: int, high: int, names: dict[str, int]) ->
         extent, slash, step_text = part.partition("/")
         step = _number(step_text, name, 1, high, {}) if slash else 1
         if extent == "*":
-            first, last = low, high - (name == "day of the week")
+            first = low
+            last = high - (name == "day of the week")
         else:
             first_text, dash, last_text = extent.partition("-")
             first = _number(first_text, name, low, high, names)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from proto.rules.addresses import split_place
+from proto.rules.addresses import split_host_port
 
 LAN = "lan"
 PROGRAM_PREFIX = "exec:"
@@ -16,12 +16,12 @@ TOKEN_FILE_DEFAULT = "/etc/fairway/join-token"  # noqa: S105 - a path
 def command_of(entry: str) -> list[str]:
     """Splits `exec:PROGRAM ARGUMENT...` into arguments, as a shell would. Raises ValueError."""
     try:
-        words = shlex.split(entry.removeprefix(PROGRAM_PREFIX))
+        arguments = shlex.split(entry.removeprefix(PROGRAM_PREFIX))
     except ValueError:
         raise ValueError(f"{entry!r} has a quote that is not closed") from None
-    if not words or not words[0].startswith("/") or not entry.isprintable():
+    if not arguments or not arguments[0].startswith("/") or not entry.isprintable():
         raise ValueError(f"{entry!r} does not name a program by its absolute path, as exec:/usr/local/bin/voters does")
-    return words
+    return arguments
 
 
 def entries_error(entries: Sequence[str]) -> str | None:
@@ -33,7 +33,7 @@ def entries_error(entries: Sequence[str]) -> str | None:
             if entry.startswith(PROGRAM_PREFIX):
                 command_of(entry)
             else:
-                split_place(entry, 0)
+                split_host_port(entry, 0)
         except ValueError as error:
             return str(error)
     return None

@@ -69,9 +69,9 @@ OPTION_BYTES_MAX = 4096
 JOURNAL_SOCKET = "/run/systemd/journal/socket"
 _PORTS = {"syslog": {"tcp": 514, "udp": 514, "tcp+tls": 6514}, "fluentd": {"tcp": 24224}}
 _KEYS = {"syslog": "syslog-address", "fluentd": "fluentd-address", "otlp": "otlp-endpoint"}
-_USUAL = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
+_DEFAULT_ADDRESSES = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
 _TEMPLATE = re.compile(r"\{\{\s*\.([A-Za-z]+)\s*\}\}")
-TAG_WORDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
+TAG_FIELDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
 
 
 @dataclass(frozen=True)
@@ -97,7 +97,7 @@ def address_of(driver: str, options: Mapping[str, str]) -> Address:
     """Returns the address that the driver sends to. Raises ValueError."""
     if driver == "journald":
         return Address("unix", JOURNAL_SOCKET)
-    text = options.get(_KEYS[driver], "") or _USUAL[driver]
+    text = options.get(_KEYS[driver], "") or _DEFAULT_ADDRESSES[driver]
     if driver == "fluentd" and "://" not in text:
         text = f"tcp://{text}"
     schemes = {"syslog": ("unix", "unixgram", "udp", "tcp", "tcp+tls"), "fluentd": ("tcp", "unix")}
@@ -127,7 +127,7 @@ def receiver_of(logging: _Logging) -> Address | None:
         return None
 
 
-def of_the_host(logging: _Logging) -> list[str]:
+def host_resources(logging: _Logging) -> list[str]:
     """Lists the host resources that a task's log forwarding uses.
 
     These are the host's sockets and ports, its metadata service, and files that are read for the task. The journal and
@@ -178,14 +178,14 @@ def option_problem(driver: str, name: str, value: str) -> str:
         return f"{value!r} is neither true nor false"
     if name.endswith(("-cert", "-key")) and not value.startswith("/"):
         return f"{value!r} is no absolute path on the task's host"
-    unknown = [word for word in _TEMPLATE.findall(value) if word not in TAG_WORDS] if name == "tag" else []
+    unknown = [word for word in _TEMPLATE.findall(value) if word not in TAG_FIELDS] if name == "tag" else []
     if unknown or (name == "tag" and "{{" in _TEMPLATE.sub("", value)):
         return f"{value!r} has a template that Fairway does not know; there are " + ", ".join(
-            f"{{{{.{word}}}}}" for word in sorted(TAG_WORDS)
+            f"{{{{.{word}}}}}" for word in sorted(TAG_FIELDS)
         )
     return ""
 
 
-def tag_of(options: Mapping[str, str], words: Mapping[str, str]) -> str:
-    """Returns the tag with its templates expanded. The keys of `words` are TAG_WORDS."""
-    return _TEMPLATE.sub(lambda match: words.get(match[1], ""), options.get("tag", "") or "{{.Name}}")
+def tag_of(options: Mapping[str, str], tag_values: Mapping[str, str]) -> str:
+    """Returns the tag with its templates expanded. The keys of `tag_values` are TAG_FIELDS."""
+    return _TEMPLATE.sub(lambda match: tag_values.get(match[1], ""), options.get("tag", "") or "{{.Name}}")

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from raft.database import open_database
-from raft.simulation.disk import Disk, formed
+from raft.simulation.disk import Disk, initial_database
 
 SECTOR_BYTES = 512
 WAL_HEADER_BYTES = 32
@@ -42,7 +42,7 @@ class FileDisk(Disk):
         self.cut_at = ""
 
     def lose_all(self) -> None:
-        self._put(formed(0), b"")
+        self._put(initial_database(0), b"")
         self.lose_power()
 
     def close(self) -> None:
@@ -64,7 +64,7 @@ class FileDisk(Disk):
         if before != after and self._dice.random() < 0.7:
             self._put(_torn(before, after, self._dice), log_after)
         else:
-            # A log that begins anew has its header synced before its first frame is written (walWriteFrames).
+            # A restarted log has its header synced before its first frame is written (walWriteFrames).
             written = log_after[:WAL_HEADER_BYTES] + log_before[WAL_HEADER_BYTES:]
             self._put(before, _torn(written, log_after, self._dice))
 

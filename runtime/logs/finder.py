@@ -31,13 +31,13 @@ class Finder:
     def __init__(self, search: log_search.Search) -> None:
         self.search = search
         self._value = _required_value(search.filters)
-        self._sieve: Sieve | None = None
+        self._sieve: Prefilter | None = None
         if search.pattern is not None and not search.invert:
-            self._sieve = Sieve(search.pattern)
+            self._sieve = Prefilter(search.pattern)
             self._value = ""
         elif self._value:
-            self._sieve = Sieve(LogPattern(self._value))
-            self._sieve_with_escapes = Sieve(LogPattern(rf"{self._value}|\\u|\x00"))
+            self._sieve = Prefilter(LogPattern(self._value))
+            self._sieve_with_escapes = Prefilter(LogPattern(rf"{self._value}|\\u|\x00"))
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
         """Returns each matching record with its parsed line, in order. Split lines must be joined already."""
@@ -69,7 +69,7 @@ class Finder:
         return line if self.search.has_fields(line.text) else None
 
 
-class Sieve:
+class Prefilter:
     """Picks from a block all records that match a pattern, and few others."""
 
     def __init__(self, pattern: LogPattern) -> None:
@@ -94,7 +94,8 @@ class Sieve:
         originals = None if shown is records else records.split(b"\n")
         offset = index = misses = 0
         while match := (self._framed if misses > MISSES_MAX else self._quick).search(shown, offset):
-            start, end = shown.rfind(b"\n", 0, match.start()) + 1, shown.find(b"\n", match.start())
+            start = shown.rfind(b"\n", 0, match.start()) + 1
+            end = shown.find(b"\n", match.start())
             if end < 0:
                 return
             if originals is None:
@@ -112,7 +113,7 @@ def finder_of(search: LogSearch, *, follow: bool) -> Finder:
 
 @functools.lru_cache(maxsize=FINDERS_KEPT)
 def _finder_of(search: bytes, follow: bool) -> Finder:
-    return Finder(log_search.checked(LogSearch.FromString(search), follow=follow))
+    return Finder(log_search.compile_search(LogSearch.FromString(search), follow=follow))
 
 
 def _relaxed(tokens: Sequence[str], beginning: str) -> str:

@@ -27,7 +27,8 @@ _PLACE = "sent"
 class Receiver:
     driver: str  # of log_receivers.DRIVERS
     options: Mapping[str, str]
-    words: Mapping[str, str]  # values for the tag template, keyed by log_receivers.TAG_WORDS
+    # Values for the tag template, keyed by log_receivers.TAG_FIELDS. The field's name is a key in receiver.json.
+    words: Mapping[str, str]
     own: bool = True  # whether the receiver may be on this host
     closed: tuple[str, ...] = ()  # further CIDRs that count as this host
 
@@ -45,7 +46,7 @@ class Receiver:
         return log_receivers.tag_of(self.options, self.words)
 
 
-def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
+def from_request(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     """Returns the receiver in a container's spec, or None if the log stays on the host."""
     settings = request.spec.logging
     driver = log_receivers.driver_name(settings.driver)
@@ -55,7 +56,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     app = labels.get("app", "")
     service = labels.get("service", "")
     name = labels.get("task", task_id)
-    words = {
+    tag_values = {
         "Name": ".".join(filter(None, (app, name))),
         "ID": task_id[:12],
         "FullID": task_id,
@@ -68,7 +69,7 @@ def of(request: ContainerRequest, task_id: str, node: str) -> Receiver | None:
     options = dict(settings.options)
     if driver == "syslog" and request.isolated:  # the other drivers have a field for the tenant
         options["tag"] = options.get("tag") or "{{.Tenant}}.{{.Name}}"
-    return Receiver(driver, options, words, request.own_log_receiver, request.closed_to_logs)
+    return Receiver(driver, options, tag_values, request.own_log_receiver, request.closed_to_logs)
 
 
 def keep(folder: Path, receiver: Receiver) -> None:
@@ -78,7 +79,7 @@ def keep(folder: Path, receiver: Receiver) -> None:
     temporary.replace(folder / _DESCRIPTION)
 
 
-def kept(folder: Path) -> Receiver | None:
+def load_saved(folder: Path) -> Receiver | None:
     """Loads the receiver. Returns None if there is none or everything has been sent."""
     try:
         found = json.loads((folder / _DESCRIPTION).read_bytes())
@@ -97,7 +98,7 @@ def forget(folder: Path) -> None:
         (folder / _DESCRIPTION).unlink()
 
 
-class Place:
+class SendPosition:
     """Tracks how much of a log has been sent."""
 
     def __init__(self, folder: Path) -> None:

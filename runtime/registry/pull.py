@@ -34,7 +34,7 @@ class Resolved:
 
 
 @dataclass(frozen=True)
-class Pulled:
+class PullResult:
     image: LoadedImage
     digest: str  # as Resolved.digest
 
@@ -67,7 +67,7 @@ class Puller:
     async def platform_digest(self, source: Source, reference: str, architecture: str) -> str:
         """Returns the digest of the manifest that a pull would use, fetching only the top document."""
         document = await (await self._client(source)).manifest(source.repository, reference)
-        return _entry_for(document, source.words, architecture).digest if _is_index(document) else document.digest
+        return _entry_for(document, source.description, architecture).digest if _is_index(document) else document.digest
 
     async def tags(self, source: Source) -> list[str]:
         return await (await self._client(source)).tags(source.repository)
@@ -80,12 +80,12 @@ class Puller:
                 resolved = await self._resolve(name, reference, source, architecture)
             except RuntimeFailure as error:
                 failures.append(error)
-                log.info("image %s is not had from %s: %s", name, source.words, error)
+                log.info("image %s is not had from %s: %s", name, source.description, error)
                 continue
             # The mirrors that lack it are not asked again.
             left = tuple(sources[number:])
             return Resolved(name, resolved[0], resolved[1], resolved[2], left)
-        raise _joined(failures)
+        raise _combine_failures(failures)
 
     async def fetch(
         self,
@@ -96,7 +96,7 @@ class Puller:
         at_once: int = LAYERS_AT_ONCE_MAX,
         unpack: bool = True,
         proof: Proof | None = None,
-    ) -> Pulled:
+    ) -> PullResult:
         """Stores the image and, with `unpack`, unpacks it during the download.
 
         Raises RuntimeFailure. Complete layers are kept a while for a retry, except with a `proof`, when a retry could
@@ -107,7 +107,7 @@ class Puller:
 
         def read(digest: str) -> AsyncGenerator[bytes, None]:
             if digest in resolved.documents:
-                return _once(resolved.documents[digest])
+                return _single_chunk(resolved.documents[digest])
             return self._blob(resolved.sources, blobs[digest], on_progress)
 
         loaded = await images.import_blobs(
@@ -120,7 +120,7 @@ class Puller:
             unpack=unpack,
             proof=proof,
         )
-        return Pulled(loaded, resolved.digest)
+        return PullResult(loaded, resolved.digest)
 
     async def _resolve(
         self, name: str, reference: str, source: Source, architecture: str
@@ -152,7 +152,7 @@ class Puller:
                 return
             except RuntimeFailure as error:
                 failures.append(error)
-        raise _joined(failures)
+        raise _combine_failures(failures)
 
     async def _client(self, source: Source) -> RegistryClient:
         known = self._clients.get(source.endpoint.name)
@@ -177,7 +177,7 @@ def _is_index(document: Document) -> bool:
     return kind in image_model.INDEX_TYPES or "manifests" in parsed
 
 
-def _joined(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
+def _combine_failures(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
     if not failures:
         return NotFound("no registry is known to ask")
     last = failures[-1]
@@ -187,5 +187,5 @@ def _joined(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
     return type(last)(f"{last} (before that: {before})")
 
 
-async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
+async def _single_chunk(data: bytes) -> AsyncGenerator[bytes, None]:
     yield data

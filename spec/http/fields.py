@@ -21,7 +21,7 @@ class HostName(Text):
         return text_of(value).strip().lower().removesuffix(".")
 
 
-class Checked(Table):
+class CheckedTable(Table):
     """Extends a table with checks that span several keys.
 
     `needs` lists the required keys, and `apart` the groups of mutually exclusive keys. `rule` is a further check of the
@@ -45,31 +45,32 @@ class Checked(Table):
         self._by_key = {field.key: field for field in fields}
 
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
-        for key in self._guards if isinstance(value, dict) else ():
-            setting = value.get(key, True)
-            if setting in (None, [], {}) or (isinstance(setting, dict) and None in setting.values()):
-                subkeys = [field.path[1] for field in self.fields if field.key.startswith(f"{key}.")]
-                at[key].refuse(
-                    f"needs {one_of(subkeys)}, with a value" if subkeys else "is empty; leave it out to allow all"
-                )
+        if isinstance(value, dict):
+            for key in self._guards:
+                setting = value.get(key, True)
+                if setting in (None, [], {}) or (isinstance(setting, dict) and None in setting.values()):
+                    subkeys = [field.path[1] for field in self.fields if field.key.startswith(f"{key}.")]
+                    at[key].refuse(
+                        f"needs {one_of(subkeys)}, with a value" if subkeys else "is empty; leave it out to allow all"
+                    )
         super().read(value, message, at)
 
     def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
-        return self._among(keys, _set_fields(message))
+        return self._keys_for_fields(keys, _set_fields(message))
 
-    def _among(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
+    def _keys_for_fields(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
         return [key for key in keys if self._by_key[key].target in fields]
 
-    def check(self, message: Any, at: KeyPath, whole: Any = None) -> None:
+    def check(self, message: Any, at: KeyPath, context: Any = None) -> None:
         fields = _set_fields(message)
-        if missing := [key for key in self._needs if not self._among((key,), fields)]:
+        if missing := [key for key in self._needs if not self._keys_for_fields((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
         for group in self._apart:
-            if len(given := self._among(group, fields)) > 1:
+            if len(given := self._keys_for_fields(group, fields)) > 1:
                 at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
         if self._rule is not None:
             self._rule(message, at)
-        super().check(message, at, whole)
+        super().check(message, at, context)
 
 
 def _set_fields(message: Any) -> set[str]:

@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_digest
 from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
 from spec import formatting, values
-from spec.kinds import Flag, Integer, Own, Schema, Size, elements, entries, one_of, text_of, word_of
+from spec.kinds import Custom, Flag, Integer, Schema, Size, elements, entries, one_of, text_of, word_of
 from spec.problems import KeyPath
 from spec.table import EXTENSION, Field
 from spec.volumes.remote_options import shown_options
@@ -32,7 +32,7 @@ _OTHER_KINDS = {
     "image": "copy the files into the service's own image",
 }
 FILE_KINDS = {"secrets": objects.FILE_KIND_SECRET, "configs": objects.FILE_KIND_CONFIG}
-FILE_WORDS = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
+FILE_KIND_NAMES = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG: "config"}
 
 
 def _is_absolute(source: str) -> bool:
@@ -75,7 +75,9 @@ def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
     if kind == "bind" and not mount.source:
         at.refuse("needs source, the path on the host")
         return None
-    _known(value, {"type", "source", "target", "read_only", "consistency", "volume", "bind", "tmpfs"}, {}, at)
+    _check_known_keys(
+        value, {"type", "source", "target", "read_only", "consistency", "volume", "bind", "tmpfs"}, {}, at
+    )
     options = entries(value.get(kind), at[kind])
     _OPTIONS[kind](options, mount, at[kind])
     for other in KINDS.keys() - {kind}:
@@ -85,7 +87,7 @@ def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
 
 
 def _volume_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
-    _known(options, {"nocopy", "subpath"}, {"labels": "put them below volumes at the top"}, at)
+    _check_known_keys(options, {"nocopy", "subpath"}, {"labels": "put them below volumes at the top"}, at)
     mount.no_copy = Flag().parse(options.get("nocopy") or False)
     if subpath := text_of(options.get("subpath")):
         mount.subpath = posixpath.normpath(subpath)
@@ -96,7 +98,7 @@ def _volume_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
 
 
 def _bind_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
-    _known(options, {"create_host_path", "selinux", "propagation", "recursive"}, {}, at)
+    _check_known_keys(options, {"create_host_path", "selinux", "propagation", "recursive"}, {}, at)
     mount.source = posixpath.normpath(mount.source)
     mount.create_host_path = Flag().parse(options.get("create_host_path") or False)
     if text_of(options.get("recursive")) in ("disabled", "writable"):
@@ -107,7 +109,7 @@ def _bind_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
 
 
 def _tmpfs_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
-    _known(options, {"size", "mode"}, {}, at)
+    _check_known_keys(options, {"size", "mode"}, {}, at)
     mount.source = ""
     try:
         if options.get("size"):
@@ -133,7 +135,7 @@ def _mode(value: Any, high: int) -> int:
 _OPTIONS = {"volume": _volume_options, "bind": _bind_options, "tmpfs": _tmpfs_options}
 
 
-def _known(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) -> None:
+def _check_known_keys(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) -> None:
     for key in options.keys() - known:
         if key == EXTENSION:
             at[key].warn("has no effect on a mount; it belongs to the volume, under the top-level `volumes`")
@@ -180,7 +182,7 @@ def _add(mount: objects.Mount, container: Any, at: KeyPath) -> objects.Mount | N
     return added
 
 
-def mount_words(mount: objects.Mount) -> str:
+def format_mount(mount: objects.Mount) -> str:
     """Formats a mount, such as "volume data at /data (read only)"."""
     if mount.kind == objects.Mount.KIND_SHIPPED:
         return f"{mount.shipped.source} at {mount.target}{' (read only)' if mount.read_only else ''}"
@@ -197,9 +199,9 @@ def mount_words(mount: objects.Mount) -> str:
     return f"{kind} {source}{mount.target}{' (read only)' if mount.read_only else ''}{extra}"
 
 
-class Mounts(Own):
+class Mounts(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({mount_words(mount) for mount in side or ()} for side in (old, new))
+        was, now = ({format_mount(mount) for mount in side or ()} for side in (old, new))
         reasons = [f"{label} {mount} removed" for mount in sorted(was - now)]
         reasons += [f"{label} {mount} added" for mount in sorted(now - was)]
         return reasons + _shipped_changes(old or (), new or ()) or [f"{label}s changed"]
@@ -290,7 +292,7 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
     return fill
 
 
-class Files(Own):
+class Files(Custom):
     """Validates and compares a container's secrets and configs, which share one field."""
 
     def __init__(self) -> None:
@@ -302,7 +304,7 @@ class Files(Own):
         known = {(file.kind, file.name, _place(file)): file for file in old or ()}
         for file in new or ():
             before = known.pop((file.kind, file.name, _place(file)), None)
-            word = f"{FILE_WORDS.get(file.kind, 'file')} {file.name}"
+            word = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
             if before is None:
                 reasons.append(f"{word} added at {_place(file)}")
             elif before.version != file.version:
@@ -312,7 +314,8 @@ class Files(Own):
             elif before != file:
                 reasons.append(f"{word}: {f'the rest of {_place(file)}' if file.variable else 'owner or mode'} changed")
         removed = [
-            f"{FILE_WORDS.get(file.kind, 'file')} {file.name} removed from {_place(file)}" for file in known.values()
+            f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name} removed from {_place(file)}"
+            for file in known.values()
         ]
         return reasons + removed
 
@@ -333,9 +336,9 @@ def _check_files(value: Any, at: KeyPath) -> None:
     targets = set()
     secrets_at = at
     for file in value:
-        what = f"{FILE_WORDS.get(file.kind, 'file')} {file.name}"
+        what = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
         at = _of_file(secrets_at, file)
-        if file.kind not in FILE_WORDS or not file.name:
+        if file.kind not in FILE_KIND_NAMES or not file.name:
             at.refuse("has a file that is neither a secret nor a config")
         elif file.variable:
             continue  # see spec/secret_variables.py
@@ -348,20 +351,20 @@ def _check_files(value: Any, at: KeyPath) -> None:
         targets.add(file.target)
 
 
-def _check_targets(whole: Any, at: KeyPath) -> None:
+def _check_targets(context: Any, at: KeyPath) -> None:
     """Rejects secrets and configs that have the same target as a mount."""
-    mounted = {mount.target for mount in whole.spec.container.mounts}
-    for file in whole.spec.container.files:
+    mounted = {mount.target for mount in context.spec.container.mounts}
+    for file in context.spec.container.files:
         if file.target in mounted:
             _of_file(at, file).refuse(f"has two mounts at {file.target}")
 
 
-def _check_volume_names(whole: Any, at: KeyPath) -> None:
-    for mount in whole.spec.container.mounts:
-        if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in whole.app.volumes:
+def _check_volume_names(context: Any, at: KeyPath) -> None:
+    for mount in context.spec.container.mounts:
+        if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in context.app.volumes:
             at.refuse(f"names the volume {mount.source!r}, which the file does not define under volumes")
         elif mount.kind == objects.Mount.KIND_VOLUME and mount.source:
-            device = whole.app.volumes[mount.source].storage.driver == BLOCK
+            device = context.app.volumes[mount.source].storage.driver == BLOCK
             if device and (mount.subpath or not mount.target.startswith("/dev/")):
                 at.refuse(f"the volume {mount.source!r} is a device; mount it below /dev, without a subpath")
 
@@ -415,20 +418,20 @@ MOUNTS = (
     Field(
         "tmpfs",
         "",
-        Own(lambda value, spec, at: _tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
+        Custom(lambda value, spec, at: _tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
         "As in Docker: without `size`, up to half of the host's memory, which counts against the task's limit. `size` "
         "takes no percentage",
     ),
     Field(
         "secrets",
         "",
-        Own(_file_reader("secrets"), schema=_FILES),
+        Custom(_file_reader("secrets"), schema=_FILES),
         "See [secrets](secrets.md)",
     ),
     Field(
         "configs",
         "",
-        Own(_file_reader("configs"), schema=_FILES),
+        Custom(_file_reader("configs"), schema=_FILES),
         "See [configs](secrets.md)",
     ),
     Field("secrets", "container.files", Files(), label="file", rule=_check_targets),  # checks both

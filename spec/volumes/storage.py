@@ -14,8 +14,15 @@ from spec.kinds import Choice, Duration, Integer, Size, Text, TextList, one_of
 from spec.problems import Diagnostics, KeyPath, Problem
 from spec.table import Field, Table
 
-LOCAL, IMAGE, MEMORY, BLOCK, SHARED, CSI = "local", "image", "memory", "block", "shared", "csi"
-EXT4, XFS, BTRFS = "ext4", "xfs", "btrfs"
+LOCAL = "local"
+IMAGE = "image"
+MEMORY = "memory"
+BLOCK = "block"
+SHARED = "shared"
+CSI = "csi"
+EXT4 = "ext4"
+XFS = "xfs"
+BTRFS = "btrfs"
 IMAGE_BYTES_MIN = {EXT4: 16 << 20, XFS: 300 << 20, BTRFS: 256 << 20}
 DEFAULT_POOL = "default"
 INTERVAL_MS_DEFAULT = 60_000
@@ -28,7 +35,7 @@ SEARCHING = "the cluster is looking for its data after a restore"
 POOL_NAME = r"[A-Za-z0-9][A-Za-z0-9._=-]{0,62}"
 
 
-class Can(enum.Flag):
+class DriverCapability(enum.Flag):
     """Lists driver capabilities. Without SHARE, only one host's tasks can use a volume at a time."""
 
     FILES = enum.auto()  # without it, the volume is a block device
@@ -45,24 +52,26 @@ class Can(enum.Flag):
 class DriverKind:
     """Describes a driver. `takes` lists its optional STORAGE keys, and `needs` its required ones."""
 
-    can: Can
+    can: DriverCapability
     takes: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()
 
 
-_SIZED = Can.FILES | Can.LIMIT | Can.GROW
+_SIZED = DriverCapability.FILES | DriverCapability.LIMIT | DriverCapability.GROW
 DRIVERS = {
-    LOCAL: DriverKind(Can.FILES | Can.MOVE, ("pool", "class", "owner")),
+    LOCAL: DriverKind(DriverCapability.FILES | DriverCapability.MOVE, ("pool", "class", "owner")),
     IMAGE: DriverKind(
-        _SIZED | Can.MOVE | Can.REPLICATE,
+        _SIZED | DriverCapability.MOVE | DriverCapability.REPLICATE,
         ("filesystem", "pool", "class", "copies", "interval", "lease", "owner"),
         ("size",),
     ),
     MEMORY: DriverKind(_SIZED, ("owner",), ("size",)),
-    BLOCK: DriverKind(Can.LIMIT, ("size", "pool", "class")),
-    SHARED: DriverKind(Can.FILES | Can.SHARE),
+    BLOCK: DriverKind(DriverCapability.LIMIT, ("size", "pool", "class")),
+    SHARED: DriverKind(DriverCapability.FILES | DriverCapability.SHARE),
     CSI: DriverKind(
-        _SIZED | Can.SNAPSHOT | Can.MOVE | Can.ATTACH, ("filesystem", "lease", "owner"), ("size", "plugin")
+        _SIZED | DriverCapability.SNAPSHOT | DriverCapability.MOVE | DriverCapability.ATTACH,
+        ("filesystem", "lease", "owner"),
+        ("size", "plugin"),
     ),
 }
 _SIZE_UNITS = (("g", 30), ("m", 20), ("k", 10), ("", 0))
@@ -124,21 +133,21 @@ def file_system_of(storage: Storage) -> str:
     return BTRFS if storage.copies else XFS if storage.size_bytes >= IMAGE_BYTES_MIN[XFS] else EXT4
 
 
-def settled(storage: Storage) -> Storage:
+def with_explicit_file_system(storage: Storage) -> Storage:
     """Returns the settings to store, with the file system made explicit so that resizing cannot change it."""
     found = Storage(file_system=file_system_of(storage))
     found.MergeFrom(storage)
     return found
 
 
-def capabilities(storage: Storage) -> Can:
+def capabilities(storage: Storage) -> DriverCapability:
     own = DRIVERS[driver_of(storage)].can
-    return own | Can.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else own
+    return own | DriverCapability.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else own
 
 
 def fails_over(storage: Storage) -> bool:
     """Returns whether another host can take the volume over, in which case its claim is a lease."""
-    return bool(storage.copies) or Can.ATTACH in capabilities(storage)
+    return bool(storage.copies) or DriverCapability.ATTACH in capabilities(storage)
 
 
 def is_incremental(storage: Storage) -> bool:
@@ -151,7 +160,7 @@ def is_tracked(storage: Storage) -> bool:
     return bool(storage.copies) and storage.file_system == EXT4
 
 
-def kind_words(storage: Storage) -> str:
+def format_driver(storage: Storage) -> str:
     """Describes the driver, such as "image (xfs)"."""
     detail = storage.plugin or file_system_of(storage)
     return driver_of(storage) + (f" ({detail})" if detail else "")
@@ -195,18 +204,18 @@ def check_together(storage: Storage, at: KeyPath) -> None:
             at[key].refuse("has no effect without copies")
 
 
-def take_driver_options(said: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
+def take_driver_options(given: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
     """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volumes/options.py)."""
     if driver_of(storage) in (LOCAL, SHARED):
         return
     if storage.driver == CSI:
-        storage.parameters.update(said)
+        storage.parameters.update(given)
     else:
         for field in STORAGE.fields:
-            if field.key in said and getattr(storage, field.target):
+            if field.key in given and getattr(storage, field.target):
                 at[field.key].refuse("is given twice")
-        STORAGE.read(dict(said), storage, at)
-    said.clear()
+        STORAGE.read(dict(given), storage, at)
+    given.clear()
 
 
 def standalone_problems(storage: Storage) -> list[Problem]:
@@ -248,21 +257,21 @@ def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
     return 0 if copy.current else max(now_unix_ms - copy.taken_unix_ms, 1)
 
 
-def missing_words(volume: Volume, problem: str = "") -> str:
+def describe_missing(volume: Volume, problem: str = "") -> str:
     """Explains why a task is waiting for the volume."""
     name = full_name(volume)
     why = problem or volume.problem or SEARCHING
     return f"waits for volume {name}: {why}; see `fairway volume why {name}`"
 
 
-def state_words(volume: Volume) -> str:
+def format_state(volume: Volume) -> str:
     """Describes the volume's current activity and problems. Returns "" if there are none."""
     return "; ".join(
-        filter(None, dict.fromkeys([_phase_words(volume), *(problem.message for problem in volume.problems)]))
+        filter(None, dict.fromkeys([_describe_phase(volume), *(problem.message for problem in volume.problems)]))
     )
 
 
-def _phase_words(volume: Volume) -> str:
+def _describe_phase(volume: Volume) -> str:
     granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
     copies = [copy for copy in volume.copies if not copy.discard]
     complete = sum(bool(copy.taken_unix_ms) for copy in copies)

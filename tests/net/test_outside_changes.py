@@ -11,11 +11,11 @@ import pytest
 
 from net.netlink.pyroute2 import LinkEvents, encode, fibmsg, ifaddrmsg, ifinfmsg, ndmsg, rtmsg, rtnl
 from net.netlink.routes import PROTOCOL
-from net.outside_changes_plan import Ours, concerns, may_concern
+from net.outside_changes_plan import OwnDevices, affects_own_objects, may_concern
 from tests.net.one_host import DESIRED
 from tests.net.world import HostProcess, succeeds, wait_until
 
-OURS = Ours("fw", 7, {4321})
+OURS = OwnDevices("fw", 7, {4321})
 UP = 1
 
 
@@ -45,7 +45,7 @@ def verdict(event: tuple[int, bytes], port: int) -> bool:
     if not may_concern(kind, data, 0, OURS):
         return False
     [message] = LinkEvents().parse(data)
-    return concerns(message, OURS)
+    return affects_own_objects(message, OURS)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from cli.connection import connect
 from cli.credentials.exchange import parse_address
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.servers.reaching import private_note, with_context_addresses
 from proto import accounts_api_pb2 as api
@@ -104,7 +104,7 @@ def ls(options: argparse.Namespace) -> int:
         account for account in reply.accounts if not tenant or any(grant.tenant == tenant for grant in account.grants)
     ]
     if options.output == "json" and not options.quiet:
-        output.print_json([_plain(account, now) for account in accounts])
+        output.print_json([_to_json(account, now) for account in accounts])
         return EXIT_OK
     return output.print_list(
         options,
@@ -113,11 +113,11 @@ def ls(options: argparse.Namespace) -> int:
         ("NAME", "KIND", "STATE", "EXPIRES", "AGE", "GRANTS"),
         lambda account: (
             account.meta.name,
-            words.enum(Account.Kind.DESCRIPTOR, account.kind),
+            humanize.enum(Account.Kind.DESCRIPTOR, account.kind),
             state_of(account, now).value,
             _time_left(account, now),
-            words.age(account.meta.created_unix_ms, now),
-            ", ".join(map(_brief, account.grants)) or "-",
+            humanize.age(account.meta.created_unix_ms, now),
+            ", ".join(map(_format_grant, account.grants)) or "-",
         ),
     )
 
@@ -128,7 +128,7 @@ def show(options: argparse.Namespace) -> int:
     account = reply.accounts[0]
     facts = {
         "Name": account.meta.name,
-        "Kind": words.enum(Account.Kind.DESCRIPTOR, account.kind),
+        "Kind": humanize.enum(Account.Kind.DESCRIPTOR, account.kind),
         "State": state_of(account, reply.now_unix_ms).value,
         "Created": _minute(account.meta.created_unix_ms, "") + f" by {account.created_by}" * bool(account.created_by),
         "Issued on": account.issued_on,
@@ -139,7 +139,7 @@ def show(options: argparse.Namespace) -> int:
         "Revoked": _minute(account.revoked_unix_ms, ""),
     }
     text = details_text((row for row in facts.items() if row[1]), 11) + "\n"
-    return output.print_result(options, _plain(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
+    return output.print_result(options, _to_json(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
 
 
 def revoke(options: argparse.Namespace) -> int:
@@ -158,11 +158,11 @@ def _revoke(options: argparse.Namespace, done: str, *, remove: bool) -> int:
     return output.print_result(options, reply.account, f"{done} {reply.account.meta.name}.")
 
 
-def _plain(account: Account, now_unix_ms: int) -> dict[str, Any]:
+def _to_json(account: Account, now_unix_ms: int) -> dict[str, Any]:
     return {"name": account.meta.name, "state": state_of(account, now_unix_ms).value, **output.plain(account)}
 
 
-def _brief(grant: Grant) -> str:
+def _format_grant(grant: Grant) -> str:
     where = f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
     return role_name(grant.role) + where + " (limited)" * bool(limits_text(grant))
 
@@ -170,8 +170,8 @@ def _brief(grant: Grant) -> str:
 def _time_left(account: Account, now_unix_ms: int) -> str:
     if state_of(account, now_unix_ms) in (State.REVOKED, State.EXPIRED):
         return "-"
-    return f"in {words.duration(ends - now_unix_ms)}" if (ends := ends_unix_ms(account)) else "never"
+    return f"in {humanize.duration(ends - now_unix_ms)}" if (ends := ends_unix_ms(account)) else "never"
 
 
 def _minute(unix_ms: int, unset: str = "never") -> str:
-    return words.timestamp(unix_ms)[:16].replace("T", " ") if unix_ms else unset
+    return humanize.timestamp(unix_ms)[:16].replace("T", " ") if unix_ms else unset

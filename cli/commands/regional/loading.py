@@ -9,11 +9,11 @@ import tempfile
 from typing import Any
 
 from cli import image_archives
-from cli.commands.images import opened, warn_of_containerd_options
+from cli.commands.images import open_archive, warn_of_containerd_options
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto.control_pb2 import LoadImageRequest
 
@@ -28,9 +28,10 @@ def load(options: argparse.Namespace) -> int:
     names = chosen_regions(options.regions, listed)
     loaded: list[dict[str, Any]] = []
     with contextlib.ExitStack() as stack:
-        file = stack.enter_context(opened(options.file))
+        file = stack.enter_context(open_archive(options.file))
         if not file.seekable():
-            pipe, file = file, stack.enter_context(tempfile.TemporaryFile())
+            pipe = file
+            file = stack.enter_context(tempfile.TemporaryFile())
             try:
                 shutil.copyfileobj(pipe, file)
             except OSError as error:
@@ -45,7 +46,7 @@ def load(options: argparse.Namespace) -> int:
             for image in reply.images:
                 loaded.append({"region": name, **output.plain(image)})
                 if options.output != "json":
-                    size = words.size(image.size_bytes)
+                    size = humanize.size(image.size_bytes)
                     print(f"Loaded {image.meta.name} in {name} ({size}, {image.manifest_digest})")
     if options.output == "json":
         output.print_json(loaded)

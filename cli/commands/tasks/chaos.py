@@ -13,7 +13,7 @@ import time
 from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import resolve
 from proto.chaos_pb2 import ChaosReport, RunChaosRequest, TaskFault
 from spec.values import size_bytes
@@ -92,8 +92,9 @@ def _follow(options: argparse.Namespace, operation: str, request: RunChaosReques
     check_at_s = 0.0
     with contextlib.closing(replies):
         for reply in replies:
-            for task in reply.tasks[len(report.tasks) :] if options.output != "json" else ():
-                print(f"Hit:      {task.name} on {task.node}", flush=True)
+            if options.output != "json":
+                for task in reply.tasks[len(report.tasks) :]:
+                    print(f"Hit:      {task.name} on {task.node}", flush=True)
             report.CopyFrom(reply)
             due = not report.outcome and report.tasks and time.monotonic() >= check_at_s
             if due or report.outcome == ChaosReport.OUTCOME_PASSED:
@@ -126,7 +127,7 @@ def _print_report(options: argparse.Namespace, report: ChaosReport) -> None:
     if options.output == "json":
         output.print_json(output.plain(report))
         return
-    outcome = words.enum(ChaosReport.Outcome.DESCRIPTOR, report.outcome).replace("_", " ")
+    outcome = humanize.enum(ChaosReport.Outcome.DESCRIPTOR, report.outcome).replace("_", " ")
     print(f"Ready:    {report.ready_before} before, {report.ready_min} at worst, {report.ready} at the end")
     print(f"Degraded: {report.degraded_ms / 1000:.1f} s of {report.elapsed_ms / 1000:.1f} s")
     print(f"Outcome:  {': '.join(filter(None, [outcome, report.message]))}")

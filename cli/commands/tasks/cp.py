@@ -15,26 +15,26 @@ from pathlib import Path
 from cli import system
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.targets import resolve
 from proto import control_pb2, hands_pb2
 from proto.formats import tar_by_path
 from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, Packing
-from proto.rules.copy_rules import CopyRefused, Goal, Present, goal_of, takes_contents
+from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of, takes_contents
 
 STREAM = "-"
 
 
 @dataclass(frozen=True)
-class Place:
+class CopyLocation:
     """Names the source or destination of a copy. `task` is empty for a local path."""
 
     task: str
     path: str
 
     @classmethod
-    def read(cls, text: str) -> Place:
+    def read(cls, text: str) -> CopyLocation:
         """Parses an argument as Docker does: it is TASK:PATH if it has a colon and does not start like a local path."""
         task, colon, path = text.partition(":")
         if not colon or text.startswith(("/", ".")) or Path(text).is_absolute():
@@ -45,14 +45,15 @@ class Place:
 
 
 def cp(options: argparse.Namespace) -> int:
-    source, destination = Place.read(options.source), Place.read(options.destination)
+    source = CopyLocation.read(options.source)
+    destination = CopyLocation.read(options.destination)
     if bool(source.task) == bool(destination.task):
         message = "one of SOURCE and DESTINATION must be TASK:PATH, and the other a path here or -"
         raise CommandFailed("cp", message, EXIT_USAGE)
     operation = f"copy {options.source} to {options.destination}"
     cluster = connect(options)
     source, destination = (
-        Place(resolve(cluster, operation, place.task), place.path) for place in (source, destination)
+        CopyLocation(resolve(cluster, operation, place.task), place.path) for place in (source, destination)
     )
     try:
         if source.task:
@@ -75,15 +76,15 @@ def cp(options: argparse.Namespace) -> int:
 class _Upload:
     def __init__(self, cluster: Cluster, operation: str, options: argparse.Namespace) -> None:
         self._cluster = cluster
-        self._asked = operation
+        self._operation = operation
         self._options = options
         self._failure: Exception | None = None
 
-    def run(self, path: str, destination: Place) -> str:
+    def run(self, path: str, destination: CopyLocation) -> str:
         target = hands_pb2.CopyTarget(target=destination.task, path=destination.path, keep_owner=self._options.archive)
-        chunks = self._standard_input() if path == STREAM else self._packed(path, target)
+        chunks = self._standard_input() if path == STREAM else self._pack_path(path, target)
         try:
-            reply = self._cluster.call(self._asked, lambda control: control.CopyTo(self._messages(target, chunks)))
+            reply = self._cluster.call(self._operation, lambda control: control.CopyTo(self._messages(target, chunks)))
         except CommandFailed:
             if self._failure is not None:
                 raise self._failure from None
@@ -92,7 +93,7 @@ class _Upload:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_amount(reply.files, reply.bytes)} to {destination.task}:{destination.path}"
 
-    def _packed(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
+    def _pack_path(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
         follows = self._options.follow_link
         folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follows).st_mode)  # noqa: PTH116 - Path drops a final slash
         absolute = Path(path).absolute()
@@ -108,7 +109,7 @@ class _Upload:
 
     def _standard_input(self) -> Iterator[bytes]:
         if sys.stdin.isatty():
-            raise CommandFailed(self._asked, "standard input is a terminal; - takes a tar archive", EXIT_USAGE)
+            raise CommandFailed(self._operation, "standard input is a terminal; - takes a tar archive", EXIT_USAGE)
         while data := os.read(sys.stdin.fileno(), CHUNK_BYTES):
             yield data
 
@@ -130,16 +131,16 @@ class _Upload:
 class _Download:
     def __init__(self, cluster: Cluster, operation: str, options: argparse.Namespace) -> None:
         self._cluster = cluster
-        self._asked = operation
+        self._operation = operation
         self._options = options
 
-    def run(self, source: Place, path: str) -> str:
+    def run(self, source: CopyLocation, path: str) -> str:
         request = control_pb2.CopyFromRequest(
             target=source.task, path=source.path, follow_link=self._options.follow_link
         )
         if path == STREAM and sys.stdout.isatty():
-            raise CommandFailed(self._asked, "standard output is a terminal; - gives a tar archive", EXIT_USAGE)
-        replies = self._cluster.stream(self._asked, lambda control: control.CopyFrom(request))
+            raise CommandFailed(self._operation, "standard output is a terminal; - gives a tar archive", EXIT_USAGE)
+        replies = self._cluster.stream(self._operation, lambda control: control.CopyFrom(request))
         with contextlib.closing(replies):
             first = next(replies, hands_pb2.CopyFromReply())
             if path == STREAM:
@@ -148,14 +149,16 @@ class _Download:
                 return ""
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
-            goal = goal_of(path, _present(path), first.source.name, first.source.folder, takes_contents(source.path))
-            unpacker = self._unpacking(goal)
-            unpacker.unpack(_Received(replies), first.source.name, goal.name)
+            goal = goal_of(
+                path, _destination_state(path), first.source.name, first.source.folder, takes_contents(source.path)
+            )
+            unpacker = self._make_unpacker(goal)
+            unpacker.unpack(_ReplyReader(replies), first.source.name, goal.name)
         for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
-    def _unpacking(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
+    def _make_unpacker(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
             return tar_by_path.Unpacking(Path(goal.folder))
 
@@ -178,7 +181,7 @@ class _Download:
         )
 
 
-class _Received:
+class _ReplyReader:
     """Wraps a stream of replies as a readable file."""
 
     def __init__(self, replies: Iterator[hands_pb2.CopyFromReply]) -> None:
@@ -188,15 +191,15 @@ class _Received:
         return next((reply.data for reply in self._replies if reply.data), b"")
 
 
-def _present(path: str) -> Present:
+def _destination_state(path: str) -> DestinationState:
     try:
         mode = Path(path).stat().st_mode
     except OSError as error:
         if error.errno not in (errno.ENOENT, errno.ENOTDIR):
             raise
-        return Present.FILE if os.path.lexists(path.rstrip("/")) else Present.NOTHING
-    return Present.FOLDER if stat.S_ISDIR(mode) else Present.FILE
+        return DestinationState.FILE if os.path.lexists(path.rstrip("/")) else DestinationState.NOTHING
+    return DestinationState.FOLDER if stat.S_ISDIR(mode) else DestinationState.FILE
 
 
 def _amount(files: int, size_bytes: int) -> str:
-    return f"{words.plural(files, 'file')}, {words.size(size_bytes)}"
+    return f"{humanize.plural(files, 'file')}, {humanize.size(size_bytes)}"

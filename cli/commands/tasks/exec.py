@@ -137,7 +137,7 @@ class Session:
         self._pass_signals = pass_signals
         self._keys = terminal.KeySequence(detach_keys)
         self._cluster = cluster
-        self._asked = operation
+        self._operation = operation
         self._start = start
         self._interrupts = 0
         self._detached = EXIT_INTERRUPTED
@@ -163,7 +163,7 @@ class Session:
             *(_RESIZED if self._start.tty and sys.stdin.isatty() else ()),
         ]
         self._signals = terminal.SignalPipe(numbers)
-        replies = self._cluster.stream(self._asked, lambda control: control.Exec(self._inputs()))
+        replies = self._cluster.stream(self._operation, lambda control: control.Exec(self._inputs()))
         try:
             with contextlib.closing(replies):
                 for reply in replies:
@@ -186,15 +186,15 @@ class Session:
                 self._signals.release()
         if self._detach.is_set():
             return self._detached
-        raise CommandFailed(self._asked, "the connection ended before the command did")
+        raise CommandFailed(self._operation, "the connection ended before the command did")
 
-    def _for_terminal(self, words: bytes) -> bytes:
+    def _for_terminal(self, message: bytes) -> bytes:
         """Adds the carriage returns that a terminal in raw mode needs.
 
         A process with a terminal writes everything to standard output, so standard error carries only the host's
         messages, which have plain newlines.
         """
-        return words.replace(b"\n", b"\r\n") if self._at_terminal else words
+        return message.replace(b"\n", b"\r\n") if self._at_terminal else message
 
     def _inputs(self) -> Iterator[host_pb2.ExecInput]:
         try:
@@ -211,7 +211,7 @@ class Session:
                     for number in self._signals.read():
                         if number == _STOP:
                             return
-                        yield from self._signalled(number)
+                        yield from self._signal_input(number)
                         if self._detach.is_set():
                             return
                 if standard_input is not None and standard_input in readable:
@@ -229,7 +229,7 @@ class Session:
         finally:
             self._sender_ended.set()
 
-    def _signalled(self, number: int) -> Iterator[host_pb2.ExecInput]:
+    def _signal_input(self, number: int) -> Iterator[host_pb2.ExecInput]:
         if number in _RESIZED:
             yield host_pb2.ExecInput(resize=_size())
             return

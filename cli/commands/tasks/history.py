@@ -14,7 +14,7 @@ from typing import Any
 from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, sparklines, words
+from cli.printing import humanize, output, sparklines
 from cli.targets import resolve_all
 from proto import history_pb2 as history
 from proto.rules.history import UNITS
@@ -23,13 +23,14 @@ POINTS = 150
 JSON_POINTS = 300
 LINES_MAX = 1_000
 PIPE_COLUMNS = 110
-SPARKLINE_COLUMNS_MIN, SPARKLINE_COLUMNS_MAX = 8, 60
+SPARKLINE_COLUMNS_MIN = 8
+SPARKLINE_COLUMNS_MAX = 60
 _NUMBERS_COLUMNS = 21  # width of a metric's mean and maximum, including padding
 _SHOWN = ["cpu", "memory"]  # default table columns for the kinds that have these and further metrics
 _WRITTEN: dict[str, Callable[[float], str]] = {
     "cores": lambda value: f"{100 * value:.1f}%",
-    "bytes": lambda value: words.size(round(value)),
-    "bytes/s": lambda value: f"{words.size(round(value))}/s",
+    "bytes": lambda value: humanize.size(round(value)),
+    "bytes/s": lambda value: f"{humanize.size(round(value))}/s",
     "1/s": lambda value: f"{value:.2f}/s" if value < 10 else f"{value:.0f}/s",
     "ratio": lambda value: f"{value:.0%}",
     "": lambda value: f"{round(value, 1):g}",
@@ -37,7 +38,7 @@ _WRITTEN: dict[str, Callable[[float], str]] = {
 
 
 def stats(options: argparse.Namespace) -> int:
-    by = _by(options)
+    by = _grouping(options)
     as_json = options.output == "json"
     kind = history.HistoryKind.Value(f"HISTORY_KIND_{by.upper()}")
     metrics = [name for argument in options.metric or () for name in argument.split(",")]
@@ -62,7 +63,7 @@ def stats(options: argparse.Namespace) -> int:
         request.targets[:] = resolve_all(cluster, "stats", options.targets, apps_first=True)
     reply = cluster.read("stats").ReadHistory(request)
     if as_json:
-        output.print_json(_plain(reply))
+        output.print_json(_to_json(reply))
     elif reply.lines:
         print("\n".join([_range(reply), *_table(by, metrics, reply)]))
     else:
@@ -76,14 +77,14 @@ def stats(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _by(options: argparse.Namespace) -> str:
+def _grouping(options: argparse.Namespace) -> str:
     if options.http and options.by not in (None, "route"):
         raise CommandFailed("stats", f"--http shows routes, and cannot be used with --by {options.by}", EXIT_USAGE)
     names_task = any(re.search(r"\.\d+$", target) for target in options.targets)
     return str(options.by or ("route" if options.http else "slot" if names_task else "service"))
 
 
-def _plain(reply: history.ReadHistoryReply) -> dict[str, Any]:
+def _to_json(reply: history.ReadHistoryReply) -> dict[str, Any]:
     """Converts the reply to JSON values. NaN becomes null, and floats are rounded to their seven significant digits."""
     found = output.plain(reply)
     for series in (series for line in found["lines"] for series in line["series"]):
@@ -101,7 +102,9 @@ def _range(reply: history.ReadHistoryReply) -> str:
 
 
 def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> list[str]:
-    room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(len(by), *(len(e.name) for e in reply.lines))
+    room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(
+        len(by), *(len(line.name) for line in reply.lines)
+    )
     columns = min(max(room // len(metrics) - _NUMBERS_COLUMNS, SPARKLINE_COLUMNS_MIN), SPARKLINE_COLUMNS_MAX)
     levels = sparklines.levels_for(sys.stdout.encoding, locale.getencoding())  # Python writes UTF-8 in locale C
     rows = []
@@ -114,7 +117,7 @@ def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> 
                 row += ["", "-", "-"]
                 continue
             render = _WRITTEN.get(series.unit, _WRITTEN[""])
-            peak = max(e for e in series.max if not math.isnan(e))
+            peak = max(value for value in series.max if not math.isnan(value))
             row += [sparklines.sparkline(series.mean, columns, levels), render(mean), render(peak)]
         rows.append(row)
     headings = [heading for metric in metrics for heading in (metric.upper().replace("_", " "), "MEAN", "MAX")]

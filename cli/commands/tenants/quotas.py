@@ -8,14 +8,17 @@ from collections.abc import Callable
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from spec.formatting import names_text
 from spec.table import Field
 from spec.tenants import QUOTA, needs_isolation_level
 
-_SHOWN: dict[str, Callable[[int], str]] = {"millis": words.cores, "bytes": words.size}  # by unit; others are counts
+_SHOWN: dict[str, Callable[[int], str]] = {
+    "millis": humanize.cores,
+    "bytes": humanize.size,
+}  # by unit; others are counts
 _OF_ALL_BUILDS = ("tasks", "cpu", "memory", "ports", "volumes")
 
 
@@ -99,7 +102,12 @@ def print_usage(quota: objects_pb2.Quota, used: objects_pb2.Quota) -> None:
     Usage may be missing: older daemons measure less, and none measures call rates.
     """
     rows = [
-        [field.key.upper(), _text(used, field), _text(quota, field), "more than allowed" * _over(quota, used, field)]
+        [
+            field.key.upper(),
+            _text(used, field),
+            _text(quota, field),
+            "more than allowed" * _exceeds_quota(quota, used, field),
+        ]
         for field in QUOTA.fields
         if _has(used, field) or _has(quota, field)
     ]
@@ -116,7 +124,7 @@ def _text(quota: objects_pb2.Quota, field: Field) -> str:
     return shown(getattr(quota, field.target)) if _has(quota, field) else "-"
 
 
-def _over(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bool:
+def _exceeds_quota(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bool:
     return _has(quota, field) and getattr(used, field.target) > getattr(quota, field.target)
 
 

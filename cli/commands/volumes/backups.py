@@ -11,12 +11,12 @@ from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms, since_unix_ms
 from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.progress.waiting import Wait, waiting
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from spec.formatting import plural
-from spec.volumes.backups import ID_CHARACTERS, KIND_WORDS, LIVE, ORIGINAL, restore_words
+from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS, LIVE, ORIGINAL, describe_restore
 from spec.volumes.storage import MEMORY
 
 LIST_SECONDS_MAX = 600.0
@@ -103,20 +103,25 @@ def ls(options: argparse.Namespace) -> int:
     reply = connected(options, operation).read(operation).ListBackups(request, timeout=LIST_SECONDS_MAX)
     now = time.time_ns() // 1_000_000
 
-    def row(each: messages.BackupSnapshot) -> tuple[str, ...]:
-        marks = {"by hand": each.manual, "incomplete": each.incomplete, "shrunk": each.shrunk, "damaged": each.damaged}
-        marks |= {"of an earlier volume": each.earlier_volume, "of older data": each.behind}
-        kind = ", ".join([KIND_WORDS.get(each.kind, each.kind), *filter(marks.get, marks)])
-        subject = each.volume or each.cluster_name
-        size = words.size(each.bytes) if each.files else "-"
-        maker = f"{each.cluster_name}/{each.history or ORIGINAL}{' (another history)' * each.foreign}"
+    def row(backup: messages.BackupSnapshot) -> tuple[str, ...]:
+        marks = {
+            "by hand": backup.manual,
+            "incomplete": backup.incomplete,
+            "shrunk": backup.shrunk,
+            "damaged": backup.damaged,
+        }
+        marks |= {"of an earlier volume": backup.earlier_volume, "of older data": backup.behind}
+        kind = ", ".join([KIND_LABELS.get(backup.kind, backup.kind), *filter(marks.get, marks)])
+        subject = backup.volume or backup.cluster_name
+        size = humanize.size(backup.bytes) if backup.files else "-"
+        maker = f"{backup.cluster_name}/{backup.history or ORIGINAL}{' (another history)' * backup.foreign}"
         return (
-            each.id[:ID_CHARACTERS],
+            backup.id[:ID_CHARACTERS],
             subject,
-            _time(each),
-            words.age(each.unix_ms, now),
+            _time(backup),
+            humanize.age(backup.unix_ms, now),
             kind,
-            each.target,
+            backup.target,
             size,
             maker,
         )
@@ -124,8 +129,10 @@ def ls(options: argparse.Namespace) -> int:
     headings = ("BACKUP", "VOLUME" if volume else "CLUSTER", "TIME", "AGE", "KIND", "TARGET", "SIZE", "MADE BY")
     code = output.print_list(options, reply.snapshots, lambda snapshot: snapshot.id[:ID_CHARACTERS], headings, row)
     if (last := reply.restored).id and options.output != "json" and not options.quiet:
-        age = words.age(last.result.finished_unix_ms, now)
-        print(f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {restore_words(last)}.")
+        age = humanize.age(last.result.finished_unix_ms, now)
+        print(
+            f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {describe_restore(last)}."
+        )
     return code
 
 
@@ -162,16 +169,16 @@ def follow(
             if result.error and not (getattr(options, "cancel", False) and result.postponed):
                 failed = True
                 if options.output != "json":
-                    print(f"fairway: {_doing(entry)} failed: {result.error}", file=sys.stderr)
+                    print(f"fairway: {_describe_run(entry)} failed: {result.error}", file=sys.stderr)
             elif options.output != "json":
-                print(f"Started {_doing(entry)}." if options.detach else _summary(entry))
+                print(f"Started {_describe_run(entry)}." if options.detach else _summary(entry))
                 print_undo(result.trash_id)
     if options.output == "json":
         output.print_json(output.plain(started))
     return EXIT_FAILED if failed else EXIT_OK
 
 
-def _doing(started: messages.StartedBackups.Started) -> str:
+def _describe_run(started: messages.StartedBackups.Started) -> str:
     run = started.run
     return (
         f"the restore of {started.name}" if run.HasField("restore") else f"the backup of {started.name} to {run.target}"
@@ -182,17 +189,17 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     run = started.run
     result = started.run.result
     if result.error:
-        return f"Cancelled {_doing(started)}."
-    took = words.duration(result.finished_unix_ms - run.started_unix_ms)
+        return f"Cancelled {_describe_run(started)}."
+    took = humanize.duration(result.finished_unix_ms - run.started_unix_ms)
     if run.HasField("restore"):
         backup = run.restore
-        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_WORDS.get(backup.kind, backup.kind)} of {_time(backup)})"
+        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_LABELS.get(backup.kind, backup.kind)} of {_time(backup)})"
         return f"Restored {f'{run.path} in ' * bool(run.path)}{started.name} from backup {source} in {took}."
     backup = result.snapshot
-    amount = f"{words.size(result.bytes)}, {words.size(result.added_bytes)} new"
+    amount = f"{humanize.size(result.bytes)}, {humanize.size(result.added_bytes)} new"
     line = f"Backed up {started.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {took}: {amount}."
     if backup.files_id:
-        line += f"\nIt has a dump of {words.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
+        line += f"\nIt has a dump of {humanize.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
     if backup.kind == LIVE:
         line += "\nThis is a live copy: tasks could change its files meanwhile. A database needs a dump or a snapshot."
     return line
@@ -222,7 +229,7 @@ def _wait(wait: Wait, operation: str, started: messages.StartedBackups.Started) 
 
 
 def _progress(progress: messages.BackupProgress) -> str:
-    amount = f", {words.size(progress.bytes)}" if progress.bytes else ""
+    amount = f", {humanize.size(progress.bytes)}" if progress.bytes else ""
     if progress.total_bytes:
-        amount += f" of {words.size(progress.total_bytes)} ({min(progress.bytes / progress.total_bytes, 1):.0%})"
+        amount += f" of {humanize.size(progress.total_bytes)} ({min(progress.bytes / progress.total_bytes, 1):.0%})"
     return (progress.phase or "starting") + amount * bool(progress.bytes)

@@ -17,7 +17,7 @@ from typing import BinaryIO, cast
 from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from proto import volume_data_pb2 as messages
 from proto.process import durable
 from proto.storage_pb2 import ExportVolumeRequest
@@ -33,10 +33,10 @@ def import_volume(options: argparse.Namespace) -> int:
         raise CommandFailed("import a volume", f"{options.volume!r} is not APP/VOLUME", EXIT_USAGE)
     operation = f"import the volume {options.volume}"
     target = messages.VolumeTarget(app=app, volume=volume, node=options.node, replace=options.replace)
-    with _opened(operation, options.file) as file:
+    with _open_source(operation, options.file) as file:
         with contextlib.suppress(OSError):
             target.archive_bytes = os.fstat(file.fileno()).st_size
-        sending = _Sending(target, file)
+        sending = _ArchiveSender(target, file)
         cluster = connect(options)
         if options.replace:
             warn_unless_kept(cluster, options.volume, MEMORY, "its present data are replaced")
@@ -53,7 +53,7 @@ def import_volume(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
-        amount = f"{words.plural(reply.files, 'file')}, {words.size(reply.bytes)}"
+        amount = f"{humanize.plural(reply.files, 'file')}, {humanize.size(reply.bytes)}"
         print(f"Filled the volume {reply.volume or options.volume} on {reply.node} ({amount})")
         print_undo(reply.trash_id)
     return EXIT_OK
@@ -65,7 +65,7 @@ def export_volume(options: argparse.Namespace) -> int:
     if options.file == "-" and sys.stdout.isatty():
         raise CommandFailed(operation, "name a file, or pipe the archive into a command", EXIT_USAGE)
     try:
-        with _written(options.file) as file:
+        with _open_destination(options.file) as file:
             for reply in connect(options).stream(operation, lambda control: control.ExportVolume(request)):
                 file.write(reply.data)
                 for warning in reply.warnings:
@@ -76,7 +76,7 @@ def export_volume(options: argparse.Namespace) -> int:
 
 
 @contextlib.contextmanager
-def _written(name: str) -> Iterator[BinaryIO]:
+def _open_destination(name: str) -> Iterator[BinaryIO]:
     """Opens the export's destination. A regular file is replaced only once the archive is complete."""
     path = Path(name)
     if name == "-" or (path.exists() and not path.is_file()):
@@ -93,7 +93,7 @@ def _written(name: str) -> Iterator[BinaryIO]:
                 yield cast(BinaryIO, out)
 
 
-class _Sending:
+class _ArchiveSender:
     """Yields the archive as messages, in a gRPC thread.
 
     After a read error the stream ends without its final message, so the host discards what it received.
@@ -116,7 +116,7 @@ class _Sending:
 
 
 @contextlib.contextmanager
-def _opened(operation: str, path: str) -> Iterator[BinaryIO]:
+def _open_source(operation: str, path: str) -> Iterator[BinaryIO]:
     with contextlib.ExitStack() as stack:
         if path == "-":
             if sys.stdin.isatty():

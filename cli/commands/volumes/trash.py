@@ -11,9 +11,9 @@ from cli.commands.volumes.changes import wait_for_volume
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, CommandFailed
-from cli.printing import output, words
+from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
-from cli.printing.plain_text import harmless
+from cli.printing.plain_text import escape_controls
 from cli.questions import agrees, asks_first
 from proto.objects_pb2 import Volume
 from proto.trash_pb2 import (
@@ -26,7 +26,7 @@ from proto.trash_pb2 import (
     RestoreTrashRequest,
     TrashEntry,
 )
-from spec.volumes.trash import is_meant, undo_command
+from spec.volumes.trash import matches_id, undo_command
 
 _SECRETS = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
 
@@ -40,9 +40,9 @@ def ls(options: argparse.Namespace) -> int:
             origin_of(entry),
             entry.reason,
             entry.node or "-",
-            words.size(entry.size_bytes) if entry.HasField("size_bytes") else "-",
-            words.age(entry.since_unix_ms, now),
-            f"in {words.duration(max(entry.expires_unix_ms - now, 0))}" if entry.expires_unix_ms else "never",
+            humanize.size(entry.size_bytes) if entry.HasField("size_bytes") else "-",
+            humanize.age(entry.since_unix_ms, now),
+            f"in {humanize.duration(max(entry.expires_unix_ms - now, 0))}" if entry.expires_unix_ms else "never",
         )
 
     headings = ("ID", "ORIGIN", "CAUSE", "HOST", "SIZE", "AGE", "EXPIRES")
@@ -87,8 +87,8 @@ def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
     operation = "delete from the trash"
     if asks_first(options):
-        named = [entry for entry in list_trash(cluster) if any(is_meant(entry.id, text) for text in options.ids)]
-        lines = [harmless(f"{entry.id}  {origin_of(entry)}") for entry in named]
+        named = [entry for entry in list_trash(cluster) if any(matches_id(entry.id, text) for text in options.ids)]
+        lines = [escape_controls(f"{entry.id}  {origin_of(entry)}") for entry in named]
         if lines and not agrees("\n  ".join(["This cannot be undone:", *lines]) + "\nDelete?"):
             raise CommandFailed(operation, "nothing was deleted")
     reply = cluster.ask(operation).RemoveTrash(RemoveTrashRequest(ids=options.ids))
@@ -116,4 +116,4 @@ def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply
         return False
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
-    return bool(reply.trash_id) and any(is_meant(entry.id, reply.trash_id) for entry in list_trash(cluster))
+    return bool(reply.trash_id) and any(matches_id(entry.id, reply.trash_id) for entry in list_trash(cluster))

@@ -16,7 +16,7 @@ from proto.process.signals import Signal
 from raft.store import ChangeBatch, Store
 
 TABLE = "audit"
-READ_MAX = 500  # records that are looked at for one page
+READ_MAX = 500  # records that are examined for one page
 PAGE_RECORDS = 50  # a page has more only to end with a whole transaction
 
 
@@ -76,8 +76,9 @@ class AuditIndex:
     def _follow(self, batch: ChangeBatch) -> None:
         if batch.resync:
             held = self.store.table(AuditRecord).held()
-            self.entries, self.size_bytes = [], 0
-            self._append(AuditRecord.FromString(each) if isinstance(each, bytes) else each for each in held)
+            self.entries = []
+            self.size_bytes = 0
+            self._append(AuditRecord.FromString(entry) if isinstance(entry, bytes) else entry for entry in held)
             self._revision = self.store.revision
         elif batch.revision > self._revision:
             changes = [change for change in batch.changes if change.table == TABLE]
@@ -96,6 +97,8 @@ class AuditIndex:
 
 
 def _entry(record: AuditRecord) -> Entry:
-    meta, allowed = record.meta, record.outcome == AuditRecord.OUTCOME_ALLOWED
-    tenant, actor = sys.intern(meta.tenant), sys.intern(record.actor)
+    meta = record.meta
+    allowed = record.outcome == AuditRecord.OUTCOME_ALLOWED
+    tenant = sys.intern(meta.tenant)
+    actor = sys.intern(record.actor)
     return Entry(meta.version, record.unix_ms, meta.id, record.ByteSize(), tenant, allowed, actor)

@@ -45,12 +45,14 @@ def is_recording(store: Store) -> bool:
 
 def new_record(actor: str, action: str, origin: str, tenant: str = "") -> AuditRecord:
     record = AuditRecord(unix_ms=clock.unix_ms(), actor=safe_text(actor), action=action, origin=origin)
-    record.meta.id, record.meta.tenant, record.outcome = new_id(), tenant, AuditRecord.OUTCOME_ALLOWED
+    record.meta.id = new_id()
+    record.meta.tenant = tenant
+    record.outcome = AuditRecord.OUTCOME_ALLOWED
     return record
 
 
 @dataclass(eq=False)
-class _Waiting:
+class _PendingRecord:
     record: AuditRecord
     stored: trio.Event = field(default_factory=trio.Event)
     logged: bool = False
@@ -67,7 +69,7 @@ class Recorder:
     def __init__(self, voter: VoterContext, statvfs: Callable[[Path], os.statvfs_result]) -> None:
         self._voter = voter
         self._statvfs = statvfs
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_PendingRecord] = deque()
         self._folding = Folding()
         self._added = trio.Event()
         self._window_ends_s = float("inf")
@@ -113,7 +115,7 @@ class Recorder:
 
         writer = self._voter.leading().writer
         if self._is_disk_full():
-            size_bytes = self._full_disk_bytes + sum(each.ByteSize() for each in records)
+            size_bytes = self._full_disk_bytes + sum(record.ByteSize() for record in records)
             if size_bytes > FULL_DISK_BYTES_MAX:
                 raise Refused("the leader's disk is full", Kind.EXHAUSTED)
             self._full_disk_bytes = size_bytes
@@ -146,7 +148,7 @@ class Recorder:
             return False
         return is_full(disk)
 
-    def _enter(self, record: AuditRecord) -> _Waiting | None:
+    def _enter(self, record: AuditRecord) -> _PendingRecord | None:
         """Queues or folds the record. Returns the entry to wait for, if any."""
         if not is_recording(self._voter.store):
             return None
@@ -156,8 +158,8 @@ class Recorder:
             return self._waiting[-1] if self._waiting else None
         return self._queue(record)
 
-    def _queue(self, record: AuditRecord) -> _Waiting:
-        waiting = _Waiting(record)
+    def _queue(self, record: AuditRecord) -> _PendingRecord:
+        waiting = _PendingRecord(record)
         if len(self._waiting) < WAITING_MAX:
             self._waiting.append(waiting)
         else:
@@ -170,7 +172,7 @@ class Recorder:
         self._folding, self._window_ends_s = Folding(), float("inf")
 
     async def _store_waiting(self) -> bool:
-        records = [each.record for each in islice(self._waiting, BATCH_RECORDS_MAX)]
+        records = [entry.record for entry in islice(self._waiting, BATCH_RECORDS_MAX)]
         try:
             await self._send(records)
         except Refused as refused:

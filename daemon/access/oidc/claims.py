@@ -46,16 +46,21 @@ PLATFORMS = {
 
 def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> None:
     """Validates the claims by OpenID Connect Core, section 3.1.3.7. Raises Refused (DENIED)."""
-    issuer, subject, audiences = claims.get("iss"), claims.get("sub"), values_of(claims, "aud")
+    issuer = claims.get("iss")
+    subject = claims.get("sub")
+    audiences = values_of(claims, "aud")
     if not isinstance(issuer, str) or issuer.rstrip("/") != provider.issuer:
-        raise _denied(f"was issued by {shown(issuer)}, not by {provider.issuer}")
+        raise _denied(f"was issued by {quote_untrusted(issuer)}, not by {provider.issuer}")
     if provider.audience not in audiences or isinstance(claims["aud"], dict):
-        raise _denied(f"has the audience {shown(', '.join(audiences))}; this cluster expects {provider.audience!r}")
+        raise _denied(
+            f"has the audience {quote_untrusted(', '.join(audiences))}; this cluster expects {provider.audience!r}"
+        )
     if provider.kind == OidcProvider.KIND_LOGIN and claims.get("azp", provider.audience) != provider.audience:
-        raise _denied(f"was issued to the client {shown(claims['azp'])}, not to {provider.audience!r}")
+        raise _denied(f"was issued to the client {quote_untrusted(claims['azp'])}, not to {provider.audience!r}")
     if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARACTERS_MAX or not subject.isprintable():
         raise _denied("has no usable subject")
-    expires, begins = _time(claims, "exp", None), max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
+    expires = _time(claims, "exp", None)
+    begins = max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
     if now_unix_s >= expires + CLOCK_SKEW_S_MAX:
         raise _denied(f"expired {now_unix_s - expires:.0f} s ago by the leader's clock")
     if now_unix_s < begins - CLOCK_SKEW_S_MAX:
@@ -64,10 +69,12 @@ def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> N
 
 def values_of(claims: Claims, name: str) -> list[str]:
     """Returns a claim as a list of strings. A name that is not a claim is read as a path: `realm_access.roles`."""
-    value = _at(claims, name)
+    value = _value_at(claims, name)
     items = value if isinstance(value, list | dict) else [value]  # some providers list roles as an object's keys
-    flat = [each for item in items for each in (item if isinstance(item, list) else [item])]
-    return [str(each).lower() if isinstance(each, bool) else str(each) for each in flat if isinstance(each, str | int)]
+    flat = [value for item in items for value in (item if isinstance(item, list) else [item])]
+    return [
+        str(value).lower() if isinstance(value, bool) else str(value) for value in flat if isinstance(value, str | int)
+    ]
 
 
 def matches(pattern: str, text: str) -> bool:
@@ -97,32 +104,38 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
     if (platform := PLATFORMS.get(provider.kind)) is not None:
         job = {key: value for key, value in job_of(provider, claims).items() if value}
         trigger = _text(claims, platform.trigger_claim)
-        said = ", ".join(f"{key} {shown(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items())
+        summary = ", ".join(
+            f"{key} {quote_untrusted(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items()
+        )
         if any(_meets(provider, rule, claims) for rule in rules):
             return (
-                f"this job ({said}) may run code from a fork; it matches only a rule of provider {name} "
+                f"this job ({summary}) may run code from a fork; it matches only a rule of provider {name} "
                 f"that has --claim {platform.trigger_claim}=..."
             )
         return (
-            f"no rule of provider {name} matches this job ({said}); an admin adds one with `fairway auth rule create`"
+            f"no rule of provider {name} matches this job ({summary}); "
+            "an admin adds one with `fairway auth rule create`"
         )
     groups = values_of(claims, provider.groups_claim)
     by_address = "email" in claims and any("email" in rule.claims for rule in rules)
     if by_address and values_of(claims, "email_verified") != ["true"]:
-        said = "it does not say that your e-mail address is verified, so only rules for groups count"
+        summary = "it does not say that your e-mail address is verified, so only rules for groups count"
     elif groups:
         more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
-        said = f"your groups are {', '.join(map(shown, groups[:GROUPS_SHOWN_MAX]))}{more}"
+        summary = f"your groups are {', '.join(map(quote_untrusted, groups[:GROUPS_SHOWN_MAX]))}{more}"
     elif provider.groups_claim in values_of(claims, "_claim_names"):
-        said = "you are in too many groups for its tokens; have it send only those that are assigned to the application"
+        summary = (
+            "you are in too many groups for its tokens; have it send only those that are assigned to the application"
+        )
     else:
-        said = f"it sent no claim {provider.groups_claim!r}; check its --scope and --groups-claim"
-    return f"no rule of provider {name} gives you access ({said}); an admin adds one with `fairway auth rule create`"
+        summary = f"it sent no claim {provider.groups_claim!r}; check its --scope and --groups-claim"
+    return f"no rule of provider {name} gives you access ({summary}); an admin adds one with `fairway auth rule create`"
 
 
 def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
     """Returns a CI job's attributes, keyed by the field names of a rule; a value is empty if the job has none."""
-    ref, ref_type = _text(claims, "ref"), _text(claims, "ref_type")
+    ref = _text(claims, "ref")
+    ref_type = _text(claims, "ref_type")
     if provider.kind == OidcProvider.KIND_GITLAB:
         ref = _text(claims, "ref_path") or {"branch": "refs/heads/", "tag": "refs/tags/"}.get(ref_type, "refs/?/") + ref
     return {
@@ -133,7 +146,7 @@ def job_of(provider: OidcProvider, claims: Claims) -> dict[str, str]:
     }
 
 
-def shown(value: object) -> str:
+def quote_untrusted(value: object) -> str:
     """Quotes and truncates untrusted text for a message."""
     return repr(str(value)[:200])
 
@@ -147,16 +160,18 @@ def _meets(provider: OidcProvider, rule: OidcRule, claims: Claims) -> bool:
         return False
     if "email" in rule.claims and values_of(claims, "email_verified") != ["true"]:
         return False
-    return all(any(matches(pattern, each) for each in values_of(claims, name)) for name, pattern in rule.claims.items())
+    return all(
+        any(matches(pattern, value) for value in values_of(claims, name)) for name, pattern in rule.claims.items()
+    )
 
 
-def _at(value: Any, path: str) -> Any:
+def _value_at(value: Any, path: str) -> Any:
     if not isinstance(value, Mapping):
         return None
     if path in value:
         return value[path]
-    inner = (_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
-    return next((each for each in inner if each is not None), None)
+    inner = (_value_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
+    return next((candidate for candidate in inner if candidate is not None), None)
 
 
 def _text(claims: Claims, name: str) -> str:

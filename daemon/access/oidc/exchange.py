@@ -13,7 +13,7 @@ from daemon.access.oidc.http import Web
 from daemon.access.oidc.issuer import Issuer, OAuthError
 from daemon.access.oidc.logins import plan_login, wanted_claims
 from daemon.access.revocation_cache import RevocationCache
-from daemon.access.rights import actor_of, revoked
+from daemon.access.rights import actor_of, revoked_refusal
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import PeerIdentity, PeerKind
@@ -59,12 +59,13 @@ class OidcExchange:
     def __init__(self, voter: VoterContext, web: Web, memory: RevocationCache, audit: Recorder) -> None:
         self._voter = voter
         self._web = web
-        self._memory = memory
+        self._revocations = memory
         self._audit = audit
         self._issuers: dict[str, Issuer] = {}  # by provider id
 
     async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
-        key, voter = requested_key(request), self._voter
+        key = requested_key(request)
+        voter = self._voter
         provider = (await voter.current_store()).table(OidcProvider).unique("name", request.oidc.provider)
         if provider is None:
             raise _stale_link()
@@ -74,9 +75,10 @@ class OidcExchange:
             step = envelopes.open(OidcStep, request.oidc.envelope)
         except ValueError:
             raise _stale_link() from None
-        answer, reply = ExchangeReply(), attempt.reply
+        answer = ExchangeReply()
+        reply = attempt.reply
         try:
-            if (account := await self._take(attempt, step)) is not None:
+            if (account := await self._run_step(attempt, step)) is not None:
                 answer.credential.CopyFrom(credential(voter.store, voter.identity, account, key, clock.unix_ms()))
         except Refused as refused:
             reply.outcome = (
@@ -92,15 +94,16 @@ class OidcExchange:
 
     def _issuer(self, provider: OidcProvider) -> Issuer:
         current = self._voter.store.table(OidcProvider)
-        self._issuers = {key: each for key, each in self._issuers.items() if current.get(key) == each.provider}
+        self._issuers = {key: issuer for key, issuer in self._issuers.items() if current.get(key) == issuer.provider}
         if provider.meta.id not in self._issuers:
             secret = unseal_field(self._voter.identity, provider, "sealed_client_secret").decode()
             self._issuers[provider.meta.id] = Issuer(provider, secret, self._web)
         return self._issuers[provider.meta.id]
 
-    async def _take(self, attempt: _Attempt, step: OidcStep) -> Account | None:
+    async def _run_step(self, attempt: _Attempt, step: OidcStep) -> Account | None:
         """Runs one step of a login, and returns the account that gets a certificate, if any."""
-        issuer, name = attempt.issuer, step.WhichOneof("step")
+        issuer = attempt.issuer
+        name = step.WhichOneof("step")
         if name is None or (name == "pipeline_token") != (issuer.provider.kind in PLATFORMS):
             raise Refused(f"provider {issuer.provider.meta.name} does not take this kind of login")
         if name == "pipeline_token":
@@ -130,27 +133,28 @@ class OidcExchange:
             attempt.reply.outcome = _PENDING_OUTCOMES[error.code]
             return None
         try:
-            account = await self._admit(attempt, await self._person(attempt, tokens))
+            account = await self._admit(attempt, await self._user_claims(attempt, tokens))
         except Refused as refused:  # never retryable: the device code is used up
             raise Refused(refused.message, Kind.DENIED) from refused
         attempt.keep(account.meta.id, tokens)
         return account
 
     async def _refresh(self, attempt: _Attempt, session: OidcSession) -> Account:
-        token, account = attempt.refresh_token(session), self._voter.store.get(Account, session.account_id)
+        token = attempt.refresh_token(session)
+        account = self._voter.store.get(Account, session.account_id)
         if account is None:
             raise Refused("the account of this login was removed", Kind.DENIED)
         attempt.actor = actor_of(account)
         if account.revoked_unix_ms:
-            raise revoked(attempt.actor)
+            raise revoked_refusal(attempt.actor)
         tokens = await attempt.issuer.refresh(token)
         attempt.keep(account.meta.id, tokens)
-        claims = await self._person(attempt, tokens)
+        claims = await self._user_claims(attempt, tokens)
         if claims["sub"] != account.oidc.subject:
             raise Refused("the provider answered for somebody else", Kind.DENIED)
         return await self._admit(attempt, claims, account.meta.id)
 
-    async def _person(self, attempt: _Attempt, tokens: Mapping[str, Any]) -> Claims:
+    async def _user_claims(self, attempt: _Attempt, tokens: Mapping[str, Any]) -> Claims:
         claims = await attempt.issuer.person(tokens, wanted_claims(self._voter.store, attempt.issuer.provider))
         attempt.target = claims["sub"]
         return claims
@@ -167,7 +171,7 @@ class OidcExchange:
         if isinstance(account, Refused):
             raise account
         attempt.actor = actor_of(account)
-        self._memory.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
+        self._revocations.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
         return account
 
 

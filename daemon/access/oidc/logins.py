@@ -10,7 +10,7 @@ from copy import deepcopy
 from daemon.access.accounts import GRANTS_MAX, check_account_limit, new_account
 from daemon.access.oidc.claims import Claims, job_of, matching_rules, mismatch, values_of
 from daemon.access.oidc.providers import find_provider, rule_ids, rules_of, without_rules
-from daemon.access.rights import actor_of, revoked
+from daemon.access.rights import actor_of, revoked_refusal
 from daemon.node.errors import Kind, Refused
 from daemon.state.draft import Draft
 from proto.accounts_pb2 import Account, Grant, OidcIdentity
@@ -41,24 +41,28 @@ def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Accou
         raise Refused(f"provider {provider.meta.name} was changed meanwhile; try again", Kind.UNAVAILABLE)
     identity = OidcIdentity(issuer=provider.issuer, subject=claims["sub"], provider_id=provider.meta.id)
     known = [
-        each
-        for each in store.table(Account)
-        if (each.oidc.issuer, each.oidc.subject) == (identity.issuer, identity.subject)
+        account
+        for account in store.table(Account)
+        if (account.oidc.issuer, account.oidc.subject) == (identity.issuer, identity.subject)
     ]
     for account in known:
         if account.revoked_unix_ms:
-            raise revoked(actor_of(account))
-    all_rules, is_person = rules_of(store, provider), provider.kind == OidcProvider.KIND_LOGIN
+            raise revoked_refusal(actor_of(account))
+    all_rules = rules_of(store, provider)
+    is_person = provider.kind == OidcProvider.KIND_LOGIN
     rules = matching_rules(provider, all_rules, claims)
     ids = {rule.meta.id for rule in rules}
-    before = next((each for each in known if each.oidc == identity and (is_person or rule_ids(each) == ids)), None)
+    before = next(
+        (account for account in known if account.oidc == identity and (is_person or rule_ids(account) == ids)), None
+    )
     if not rules:
         if before is not None and rule_ids(before):
             draft.update(without_rules(before, rule_ids(before), draft.now_unix_ms))
         return Refused(mismatch(provider, all_rules, claims), Kind.DENIED)
     if len(rules) > GRANTS_MAX:
         raise Refused(f"{len(rules)} rules match; an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
-    grants, ends_unix_ms = list(map(_grant, rules)), draft.now_unix_ms + provider.valid_ms
+    grants = list(map(_grant, rules))
+    ends_unix_ms = draft.now_unix_ms + provider.valid_ms
     if before is None:
         kind = Account.KIND_LOGIN if is_person else Account.KIND_PIPELINE
         check_account_limit(store, kind)

@@ -36,27 +36,31 @@ from spec.volumes.storage import DEFAULT_POOL, reservations
 
 def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     """Adds grants to `tenant` in place, and yields messages about what changes for it."""
-    name, owned = tenant.meta.name, TenantObjects(store, tenant.meta.name)
-    services, volumes = owned.all(objects.Service), owned.all(objects.Volume)
+    name = tenant.meta.name
+    owned = TenantObjects(store, tenant.meta.name)
+    services = owned.all(objects.Service)
+    volumes = owned.all(objects.Volume)
     specs = [service.spec for service in services]
     routes = [route for spec in specs for route in spec.http.routes]
     hosts = sorted({host for route in routes for host in hosts_of(route)}, key=lambda host: (len(host), host))
     ports = {port.published for spec in specs for port in spec.ports if port.published}
-    backed_up_to = {name for each in volumes for name in (each.backup.target, each.backup_status.good.snapshot.target)}
+    backed_up_to = {
+        name for volume in volumes for name in (volume.backup.target, volume.backup_status.good.snapshot.target)
+    }
     used = {
         "domains": [
-            host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _covered(host, tenant.domains)
+            host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _is_covered(host, tenant.domains)
         ],
         "port_ranges": [
             str(port) for port in sorted(ports) if all(port not in port_range(r) for r in tenant.port_ranges)
         ],
         "addresses": [_cidr(address) for spec in specs for address in spec.floating_addresses],
         "issuers": [route.tls.issuer for route in routes if route.tls.issuer not in ("", CLUSTER_ISSUER)],
-        "pools": [pool for each in volumes for pool in _pools(each) if pool not in ("", DEFAULT_POOL)],
-        "backup_targets": [each for each in usable_targets(store, name) if each in backed_up_to],
-        "csi_plugins": [each.storage.plugin for each in volumes if each.storage.plugin],
+        "pools": [pool for volume in volumes for pool in _pools(volume) if pool not in ("", DEFAULT_POOL)],
+        "backup_targets": [target for target in usable_targets(store, name) if target in backed_up_to],
+        "csi_plugins": [volume.storage.plugin for volume in volumes if volume.storage.plugin],
         "csi_parameters": [
-            f"{key}={value}" for each in volumes for key, value in sorted(each.storage.parameters.items())
+            f"{key}={value}" for volume in volumes for key, value in sorted(volume.storage.parameters.items())
         ],
     }
     yield (
@@ -69,10 +73,10 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     yield "it gets its own copies of the images that it uses; registry logins are not copied"
     for field in TENANT.fields:
         if new := [
-            each for each in dict.fromkeys(used.get(field.target, ())) if each not in getattr(tenant, field.target)
+            value for value in dict.fromkeys(used.get(field.target, ())) if value not in getattr(tenant, field.target)
         ]:
             getattr(tenant, field.target).extend(new)
-            yield f"it is granted what it uses: {' '.join(f'--{field.key} {each}' for each in new)}"
+            yield f"it is granted what it uses: {' '.join(f'--{field.key} {value}' for value in new)}"
     if (priority := max((spec.precedence.priority for spec in specs), default=0)) > 0 and not tenant.priority_max:
         tenant.priority_max = priority
         yield f"it is granted what it uses: --max-priority {priority}"
@@ -83,13 +87,11 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission]:
     """Returns admin-only permissions that preserve the host access that the tenant's services would lose when it
     becomes isolated or, for a tenant that is not isolated, when the cluster becomes strict."""
-    owned, permissions, nodes = (
-        TenantObjects(store, tenant.meta.name),
-        permissions_of(store),
-        list(store.table(objects.Node)),
-    )
-    running = [(each.app, each.meta.name, each.spec) for each in owned.all(objects.Service)]
-    running += [(each.app, each.service, spec_of(each)) for each in owned.all(objects.Task) if alive(each)]
+    owned = TenantObjects(store, tenant.meta.name)
+    permissions = permissions_of(store)
+    nodes = list(store.table(objects.Node))
+    running = [(service.app, service.meta.name, service.spec) for service in owned.all(objects.Service)]
+    running += [(task.app, task.service, spec_of(task)) for task in owned.all(objects.Task) if alive(task)]
     requests: dict[tuple[Requester, HostAccess], None] = {}
     for app, service, spec in running:
         requester = Requester(tenant.meta.name, app, permission_service_name(service, spec))
@@ -126,7 +128,7 @@ def _log_receiver_by_hostname(spec: objects.ServiceSpec) -> Iterator[HostAccess]
         yield HostAccess(LOG_RECEIVER, str(receiver))
 
 
-def _covered(host: str, domains: Iterable[str]) -> bool:
+def _is_covered(host: str, domains: Iterable[str]) -> bool:
     return any(is_within(host, domain) for domain in domains)
 
 

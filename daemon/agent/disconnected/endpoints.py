@@ -55,9 +55,13 @@ class EndpointMonitor:
         ready_here: ReadyHere,
         changed: Callable[[], None],
     ) -> None:
-        self._view, self._node_id, self._contact = view, node_id, contact
-        self._peers, self._sockets = peers, sockets
-        self._ready_here, self._changed = ready_here, changed
+        self._view = view
+        self._node_id = node_id
+        self._contact = contact
+        self._peers = peers
+        self._sockets = sockets
+        self._ready_here = ready_here
+        self._changed = changed
         self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; for the rest, the leader's state applies
         self._misses: Counter[str] = Counter()
         self._asked_s: dict[str, float] = {}
@@ -94,7 +98,7 @@ class EndpointMonitor:
     def _has_booted(self) -> bool:
         """Returns whether this daemon has never heard a leader, and tasks of its saved view have lost their process."""
         statuses = () if self._view.complete else [task.status for task in self._view.tasks if wanted(task)]
-        return any(each.host_restarts or (each.started_unix_ms and not each.pid) for each in statuses)
+        return any(status.host_restarts or (status.started_unix_ms and not status.pid) for status in statuses)
 
     def is_confirmed(self, endpoint: Endpoint) -> bool:
         """Returns whether the endpoint's host has itself said that it is ready."""
@@ -102,7 +106,8 @@ class EndpointMonitor:
 
     async def _probe_while_leaderless(self) -> None:
         while True:
-            began_s, alone = trio.current_time(), self._contact.alone
+            began_s = trio.current_time()
+            alone = self._contact.alone
             endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
             if not self._has_booted():  # after a boot, hosts that were down may have come up too
                 endpoints = (endpoint for endpoint in endpoints if not endpoint.suspended)
@@ -174,4 +179,8 @@ def _uniform_services(view: HostView) -> set[str]:
     """Returns the ids of the services in which every ready task gets traffic: they have one version and no primary."""
     versions = {(item.endpoint.service_id, item.endpoint.generation) for _, item in view.items_of("endpoint")}
     counts = Counter(service_id for service_id, _ in versions)
-    return {each for each in counts if counts[each] == 1 and not (view.frontend(each) or Frontend()).follows_primary}
+    return {
+        service_id
+        for service_id in counts
+        if counts[service_id] == 1 and not (view.frontend(service_id) or Frontend()).follows_primary
+    }

@@ -21,7 +21,7 @@ POLL_INTERVAL_S = 0.25
 
 def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
     """Returns the name of another kept or pinned task on this host that must start first, or "". Pure."""
-    conditions = {each.service: each.condition for each in task.spec.depends_on}
+    conditions = {dependency.service: dependency.condition for dependency in task.spec.depends_on}
     in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
     for other in here:
         if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not _comes_up(other):
@@ -48,7 +48,8 @@ def restart_after(task: objects.Task, end: objects.TaskStatus, attempt: int, now
     """Returns the restart that the task's policy calls for after this end, if any. Pure."""
     over = deepcopy(task)
     over.status.CopyFrom(end)
-    over.attempt, over.status.finished_unix_ms = attempt, now_unix_ms
+    over.attempt = attempt
+    over.status.finished_unix_ms = now_unix_ms
     return next_restart(over, now_unix_ms)
 
 
@@ -68,10 +69,10 @@ class Restarts:
         return restart_after(task, end, attempt, self._now_unix_ms())
 
     async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
-        told = ""
+        last_message = ""
         with trio.move_on_after(TURN_WAIT_S_MAX):
             while other := waits_for(task, self._view.tasks):
-                if other != told:
+                if other != last_message:
                     progress(f"its host restarts it after {other}")
-                told = other
+                last_message = other
                 await trio.sleep(POLL_INTERVAL_S)

@@ -53,12 +53,17 @@ class DiskGuard:
         runners: Callable[[], Mapping[str, TaskRunner] | None],
         reports: Reports,
     ) -> None:
-        self._meter, self._finder, self._view, self._node_id = meter, places, view, node_id
-        self._runners, self._reports = runners, reports
+        self._meter = meter
+        self._finder = places
+        self._view = view
+        self._node_id = node_id
+        self._runners = runners
+        self._reports = reports
         self._calls = DiskCalls()
         self._systems: dict[int, FileSystem] = {}  # by device
         self._devices: dict[Path, int] = {}  # by root
-        self._located_s, self._unlocated = -math.inf, False
+        self._located_s = -math.inf
+        self._unlocated = False
         self._places: dict[Location, LocationInfo] = {}
         self._versions: list[int] = []
         self._changed = trio.Event()
@@ -66,7 +71,7 @@ class DiskGuard:
         self._reported: dict[str, int] = {}
 
     def changed(self) -> None:
-        """Call it when the view has changed."""
+        """Wakes the guard if the relevant parts of the view have changed. Call it after each change of the view."""
         if self._versions != self._view_versions():
             self._changed.set()
 
@@ -92,7 +97,7 @@ class DiskGuard:
         self._changed, runners = trio.Event(), self._runners()
         if runners is not None and (self._versions != self._view_versions() or not self._finder.is_complete):
             self._versions = self._view_versions()
-            self._places = await self._finder.find(each for each in self._view.tasks if each.meta.id in runners)
+            self._places = await self._finder.find(task for task in self._view.tasks if task.meta.id in runners)
         await self._locate(self._finder.roots(self._places))
         usages: dict[FileSystem, DiskUsage] = {}
         async with trio.open_nursery() as nursery:
@@ -107,8 +112,10 @@ class DiskGuard:
         if roots.keys() == self._devices.keys() and trio.current_time() < self._located_s + LOCATE_INTERVAL_S:
             return
         self._located_s = trio.current_time()
-        before, devices = self._systems, self._devices
-        self._systems, self._devices = {}, {}
+        before = self._systems
+        devices = self._devices
+        self._systems = {}
+        self._devices = {}
         for root, keeps_ballast in roots.items():
             if (found := await self._calls.ask(root, partial(self._meter.locate, root))) is None:
                 continue
@@ -131,7 +138,8 @@ class DiskGuard:
     async def _inspect(
         self, system: FileSystem, places: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
     ) -> None:
-        now_s, (step, _) = trio.current_time(), self._step(system)
+        now_s = trio.current_time()
+        (step, _) = self._step(system)
 
         def measure() -> tuple[DiskUsage, Snapshot | None]:
             usage = system.usage()
@@ -155,7 +163,8 @@ class DiskGuard:
         """Returns the change in usage that triggers a full measurement, and the time until which that step applies."""
         if system.usage_at_scan_start is None:
             return Amount(), math.inf
-        step, now_s = pressure.step(system.usage_at_scan_start), trio.current_time()
+        step = pressure.step(system.usage_at_scan_start)
+        now_s = trio.current_time()
         refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
         quota_s = system.scan_start_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
         if now_s >= refresh_s:
@@ -222,7 +231,11 @@ class DiskGuard:
         self._stop(self._quota_enforcer.verdicts(sizes, self._places, written, self._quota_bytes_by_tenant()))
         if self._reported or sizes.keys() == self._places.keys():  # partial sums would overwrite the stored totals
             isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
-            used = {name: each for name, each in quota.bytes_by_tenant(sizes, self._places).items() if name in isolated}
+            used = {
+                name: used_bytes
+                for name, used_bytes in quota.bytes_by_tenant(sizes, self._places).items()
+                if name in isolated
+            }
             self._reported = quota.to_report(used, self._reported)
             self._reports.written(WrittenBytes(by_tenant=self._reported))
 

@@ -31,7 +31,7 @@ class Ballast:
     """Reserves space on a file system with unnamed files. It is released at the latest when the daemon exits."""
 
     def __init__(self, folder: Path, size_bytes: int) -> None:
-        """Raises OSError."""
+        """Reserves the space in `folder`. Raises OSError."""
         self._files: list[int] = []
         try:
             for _ in range(BALLAST_FILES):
@@ -57,7 +57,7 @@ class DiskMeter:
         return existing.stat().st_dev, existing
 
     def usage(self, folder: Path) -> DiskUsage:
-        """Raises OSError."""
+        """Returns the usage of the file system that holds `folder`. Raises OSError."""
         return DiskUsage.of(os.statvfs(folder))
 
     async def wait_until(self, folder: Path, test: Callable[[DiskUsage], bool], poll_s: float) -> None:
@@ -76,7 +76,7 @@ class DiskMeter:
             cancelled.set()
 
     def ballast(self, folder: Path, size_bytes: int) -> Ballast:
-        """Raises OSError."""
+        """Reserves space in `folder` that can be released when the disk is full. Raises OSError."""
         return Ballast(folder, size_bytes)
 
     def scan_clock_s(self) -> float:
@@ -88,7 +88,7 @@ class DiskMeter:
         size_bytes = inodes = 0.0
         with contextlib.suppress(OSError), contextlib.closing(walk(folder)) as entries:
             device = folder.lstat().st_dev
-            for count, status in enumerate((each for _, each in entries if each.st_dev == device), start=1):
+            for count, status in enumerate((info for _, info in entries if info.st_dev == device), start=1):
                 names = 1 if stat.S_ISDIR(status.st_mode) else max(status.st_nlink, 1)
                 size_bytes, inodes = size_bytes + status.st_blocks * 512 / names, inodes + 1 / names
                 if count % ENTRIES_AT_ONCE == 0:

@@ -22,7 +22,7 @@ class StoredVolumes:
     def __init__(self, config: StorageConfig, view: HostView) -> None:
         self._view = view
         self._default_pool = config.volumes_folder
-        self._pools = {each.name: each.path for each in config.pools}
+        self._pools = {pool.name: pool.path for pool in config.pools}
         self._position: int | None = None
         self._volumes: dict[str, Volume] = {}  # by id
         self._ids: dict[tuple[str, str, str], str] = {}  # by tenant, app and name
@@ -50,7 +50,9 @@ class StoredVolumes:
         keys = None if self._position is None else view.changed_since(self._position, "volume")
         self._position = view.position
         if keys is None:
-            self._volumes, self._ids, self._by_tenant = {}, {}, {}
+            self._volumes = {}
+            self._ids = {}
+            self._by_tenant = {}
             keys = [key for key, _ in view.items_of("volume")]
         for volume_id in (key.removeprefix("volume/") for key in keys):
             if (before := self._volumes.pop(volume_id, None)) is not None:

@@ -63,13 +63,16 @@ class Observer:
         return await trio.to_thread.run_sync(_file_systems, self._system, self._places(await self.image_folders()))
 
     async def items(self, need: Need, now_unix_ms: int) -> list[Item]:
-        """Raises RuntimeFailure, OSError, StorageFailure."""
+        """Lists the items on this host's disks. Raises RuntimeFailure, OSError, StorageFailure."""
         config = self._config
         images = await self.image_folders()
-        logs, volumes, state = config.logs.folder, config.storage.volumes_folder, config.host.state_folder
+        logs = config.logs.folder
+        volumes = config.storage.volumes_folder
+        state = config.host.state_folder
         found: list[Item] = []
         if images:
-            space, device = await self._runtime.spaces.look(), await trio.to_thread.run_sync(_device, images[0])
+            space = await self._runtime.spaces.look()
+            device = await trio.to_thread.run_sync(_device, images[0])
             found += items_plan.image_items(
                 space, device, need.digests, need.spare, need.unused_unix_ms, need.sure, need.images
             )
@@ -78,13 +81,15 @@ class Observer:
         keep_days = config.garbage.log_keep_days
         found += items_plan.log_items(logged, _device(logs), need.in_use, keep_days, need.sure)
         listed = await self._volumes.list()
-        folders = {each.id: each for each in await trio.to_thread.run_sync(_folders, volumes, counted)}
+        folders = {folder.id: folder for folder in await trio.to_thread.run_sync(_folders, volumes, counted)}
         known = self._view.kept_volumes(listed)
         pairs = [(volume, folders[volume.id]) for volume in listed if volume.id in folders]
         left = [volume.id for volume in listed if not volume.task_id and volume.id not in known]
         unchanged = await self._volumes.unchanged(left) if left else ()
-        trashed = {each.meta.id for each in self._view.volumes if in_trash(each)}
-        trashed |= await trio.to_thread.run_sync(lambda: {each for each in left if pool_note(volumes / each)})
+        trashed = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
+        trashed |= await trio.to_thread.run_sync(
+            lambda: {volume_id for volume_id in left if pool_note(volumes / volume_id)}
+        )
         found += items_plan.volume_items(pairs, _device(volumes), known, need.in_use, need.sure, unchanged, trashed)
         uploads = await trio.to_thread.run_sync(_uploads, state / INCOMING)
         found += items_plan.upload_items(uploads, _device(state), now_unix_ms)
@@ -109,9 +114,9 @@ class _Count:
 
 def _device(path: Path) -> int:
     """Returns the device number of the file system that a folder is on, or will be created on."""
-    for each in (path, *path.parents):
+    for folder in (path, *path.parents):
         try:
-            return each.stat().st_dev
+            return folder.stat().st_dev
         except FileNotFoundError:
             continue
     return 0
@@ -143,15 +148,16 @@ def _folders(parent: Path, counted: _Count) -> list[Folder]:
         return []
     found = []
     for entry in entries:
-        size_bytes, changed_s = 0, 0.0
-        for status in _within(Path(entry.path), counted):
+        size_bytes = 0
+        changed_s = 0.0
+        for status in _walk_stats(Path(entry.path), counted):
             size_bytes += status.st_blocks * 512
             changed_s = max(changed_s, status.st_mtime)
         found.append(Folder(entry.name, size_bytes, int(changed_s * 1000)))
     return found
 
 
-def _within(folder: Path, counted: _Count) -> Iterator[os.stat_result]:
+def _walk_stats(folder: Path, counted: _Count) -> Iterator[os.stat_result]:
     waiting = [folder]
     while waiting and counted.entries < ENTRIES_MAX:
         here = waiting.pop()

@@ -45,7 +45,7 @@ class Item:
 
     kind: str  # "image", "unpacked", "partial", "log", "volume", "upload"
     id: str
-    name: str  # for people
+    name: str  # for display
     file_system: int
     parts: Mapping[str, int]  # name, unique on the file system -> bytes
     needed_by: str = ""  # why it must be kept; empty: it is removable
@@ -113,20 +113,20 @@ def plan(
         elif item.keep_ms is not None and now_unix_ms - item.unused_unix_ms >= item.keep_ms:
             take(item, "age")
     short: dict[int, int] = {}
-    for each in file_systems:
-        if each.used_percent < high_percent:
+    for file_system in file_systems:
+        if file_system.used_percent < high_percent:
             continue
-        goal_bytes = _goal_bytes(each, low_percent)
+        goal_bytes = _goal_bytes(file_system, low_percent)
         for item in free:
-            if freed[each.id] >= goal_bytes:
+            if freed[file_system.id] >= goal_bytes:
                 break
             unused_ms = now_unix_ms - item.unused_unix_ms
-            if item.file_system != each.id or not item.by_pressure or unused_ms < PRESSURE_UNUSED_MS_MIN:
+            if item.file_system != file_system.id or not item.by_pressure or unused_ms < PRESSURE_UNUSED_MS_MIN:
                 continue
             if (item.kind, item.id) not in gone:
                 take(item, "disk")
-        if freed[each.id] < goal_bytes:
-            short[each.id] = goal_bytes - freed[each.id]
+        if freed[file_system.id] < goal_bytes:
+            short[file_system.id] = goal_bytes - freed[file_system.id]
     return GarbagePlan(removals, short)
 
 
@@ -172,8 +172,8 @@ def format_freeing(items: Iterable[Item], file_system: int) -> str:
 
 def _largest(items: Iterable[Item]) -> str:
     most = sorted(items, key=lambda item: (-item.size_bytes, item.name))
-    words = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:ITEMS_NAMED_MAX])
-    return words + (f" and {len(most) - ITEMS_NAMED_MAX} more" if len(most) > ITEMS_NAMED_MAX else "")
+    summary = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:ITEMS_NAMED_MAX])
+    return summary + (f" and {len(most) - ITEMS_NAMED_MAX} more" if len(most) > ITEMS_NAMED_MAX else "")
 
 
 def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
@@ -182,13 +182,13 @@ def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
     for item in items:
         if item.file_system == file_system and item.needed_by:
             kept[f"{item.kind}s: {item.needed_by}"] += item.size_bytes
-    return "; ".join(sorted(words for words, _ in kept.most_common(ITEMS_NAMED_MAX)))
+    return "; ".join(sorted(reason for reason, _ in kept.most_common(ITEMS_NAMED_MAX)))
 
 
 def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:
     """Returns whether no file system can reach `percent` within `seconds`, however fast it is written to."""
     return all(
-        each.used_percent < percent
-        and each.size_bytes * percent / 100 - each.used_bytes > FILL_BYTES_PER_SECOND_MAX * seconds
-        for each in systems
+        file_system.used_percent < percent
+        and file_system.size_bytes * percent / 100 - file_system.used_bytes > FILL_BYTES_PER_SECOND_MAX * seconds
+        for file_system in systems
     )

@@ -92,7 +92,8 @@ class ImageAgent:
 
     def follow_tasks(self) -> None:
         """Recomputes which images to prefetch, after a change of the view."""
-        before, cluster = self._prefetch_digests, self._view.cluster
+        before = self._prefetch_digests
+        cluster = self._view.cluster
         on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
         if on_demand and not keeps_all_images(self._view.node(self._node_id)):
             self._prefetch_digests = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
@@ -150,9 +151,10 @@ class ImageAgent:
 
     def _report_new_names(self) -> None:
         """Repeats the report if content that was already here has been loaded again, and lists only that host."""
-        known, self._names = self._names, {(each.meta.id, each.manifest_digest) for each in self._view.images}
-        new = (each for each in self._view.images if (each.meta.id, each.manifest_digest) not in known)
-        if any(each.manifest_digest in self._held and self._node_id not in each.node_ids for each in new):
+        known = self._names
+        self._names = {(image.meta.id, image.manifest_digest) for image in self._view.images}
+        new = (image for image in self._view.images if (image.meta.id, image.manifest_digest) not in known)
+        if any(image.manifest_digest in self._held and self._node_id not in image.node_ids for image in new):
             self._reports.images(self._held, again=True)
 
     async def take_offered(self, sender_id: str, receive: Receive) -> None:
@@ -187,7 +189,8 @@ class ImageAgent:
             raise as_refusal(error) from error
 
     async def _remove_unknown(self) -> None:
-        nodes, own = self._view.nodes, self._node_id
+        nodes = self._view.nodes
+        own = self._node_id
         kept = (image for image in self._view.images if not project_file_access.kept_by_others(image, nodes, own))
         wanted = {image.manifest_digest for image in kept} | self.needed()
         held = await self._images.list()
@@ -288,8 +291,8 @@ class ImageAgent:
     async def give_up(self, digest: str, others: Iterable[str]) -> bool:
         """Evicts an image once the hosts in `others` have confirmed that they hold all of it. Returns False if one
         does not, or if a task here needs it. Raises RuntimeFailure."""
-        one = self._fetching.setdefault(digest, trio.Lock())
-        async with self._ensuring.setdefault(digest, trio.Lock()), one:
+        lock = self._fetching.setdefault(digest, trio.Lock())
+        async with self._ensuring.setdefault(digest, trio.Lock()), lock:
             blobs = await self._images.blobs(digest)
             for other in others:
                 if not await holds(self._view, self._peers, other, blobs):
@@ -304,10 +307,10 @@ class ImageAgent:
             return True
 
     async def _fetch(self, image: objects.Image, lane: trio.Lock | trio.Semaphore) -> None:
-        """Raises RuntimeFailure."""
+        """Fetches an image. Raises RuntimeFailure."""
         digest = image.manifest_digest
-        one = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
-        async with lane, one:
+        lock = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
+        async with lane, lock:
             if await self._images.has(digest):
                 return
             project_files = is_project_files(image.meta.name)

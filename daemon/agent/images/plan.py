@@ -18,13 +18,13 @@ def hosts_to_ask(nodes: Iterable[objects.Node], holders: Collection[str], own_id
     now. Hosts that are down come last, and only if they hold it."""
     own = next((node for node in nodes if node.meta.id == own_id), objects.Node())
     others = [node for node in nodes if node.meta.id != own_id and node.api_port]
-    others.sort(key=lambda node: (_down(node), not near(own, node), tie_breaker(own_id, node.meta.id)))
+    others.sort(key=lambda node: (_down(node), not is_same_zone(own, node), tie_breaker(own_id, node.meta.id)))
     whole = [node for node in others if node.meta.id in holders]
     part = [node for node in others if node.meta.id not in holders and not _down(node)]
     return [*whole[:HOLDERS_ASKED_MAX], *part[:OTHERS_ASKED_MAX]]
 
 
-def near(own: objects.Node, other: objects.Node) -> bool:
+def is_same_zone(own: objects.Node, other: objects.Node) -> bool:
     """Returns whether two hosts are in the same zone. A host without the label is near no other."""
     zone = own.meta.labels.get(ZONE_LABEL, "")
     return bool(zone) and other.meta.labels.get(ZONE_LABEL, "") == zone
@@ -41,7 +41,10 @@ def choose(
     if not sources:
         return None
     place = {source: number for number, source in enumerate(sources)}
-    return min(sources, key=lambda each: (each in doubted, each not in nearby, sending.get(each, 0), place[each]))
+    return min(
+        sources,
+        key=lambda node_id: (node_id in doubted, node_id not in nearby, sending.get(node_id, 0), place[node_id]),
+    )
 
 
 def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], own_id: str) -> Iterator[str]:
@@ -49,7 +52,7 @@ def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], ow
     differently."""
     left = set(digests)
     while left:
-        counts = {digest: sum(digest in each for each in held.values()) for digest in left}
+        counts = {digest: sum(digest in held_digests for held_digests in held.values()) for digest in left}
         rarest = min(left, key=lambda digest: (counts[digest], tie_breaker(own_id, digest)))
         left.discard(rarest)
         yield rarest

@@ -26,7 +26,7 @@ TASKS_MAX = 1_000  # measured on one host; the others keep an average weight, an
 
 
 @dataclass(frozen=True)
-class _Measured:
+class _MeasuredTask:
     task_id: str
     process_id: int
     scale: objects.Autoscale  # of its service; empty where it has none
@@ -59,7 +59,7 @@ class LoadAgent:
             while True:
                 took_s = 0.0
                 tasks = [
-                    _Measured(task.meta.id, task.status.pid, frontend.autoscale) for task, frontend in self._tasks()
+                    _MeasuredTask(task.meta.id, task.status.pid, frontend.autoscale) for task, frontend in self._tasks()
                 ]
                 loads: list[TaskLoad] = []
                 if tasks:
@@ -103,11 +103,12 @@ class LoadAgent:
         ]
         return running[:TASKS_MAX]
 
-    def _measure(self, tasks: list[_Measured]) -> tuple[list[TaskLoad], float]:
+    def _measure(self, tasks: list[_MeasuredTask]) -> tuple[list[TaskLoad], float]:
         """Returns the loads, and the CPU seconds that measuring took."""
         began_s = clock.thread_cpu_s()
         loads = []
-        before, self._cpu = self._cpu, {}
+        before = self._cpu
+        self._cpu = {}
         for task in tasks:
             now_s = clock.monotonic_s()
             connections = self._inside.socket_count(task.process_id)
@@ -125,13 +126,14 @@ class LoadAgent:
         return loads, clock.thread_cpu_s() - began_s
 
 
-def _measure_more(task: _Measured, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
+def _measure_more(task: _MeasuredTask, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
     """Adds the measurements that are more expensive and that only autoscaling needs."""
     if task.scale.memory_percent:
         load.memory_bytes = usage.memory_bytes(groups, task.task_id)
     if task.scale.connections:
         try:
             with inside.sockets_blocking(task.process_id) as sockets:
-                load.clients, load.clients_known = sockets.client_count(), True
+                load.clients = sockets.client_count()
+                load.clients_known = True
         except (NetworkError, OSError):
             pass  # it has ended, or the kernel does not tell

@@ -95,7 +95,8 @@ class Scraper:
     def _store(
         self, page: _Page, metrics: Sequence[objects.ScrapedMetric], values: Sequence[float | None], problem: str
     ) -> None:
-        now_s, task_id = trio.current_time(), page.source.task_id
+        now_s = trio.current_time()
+        task_id = page.source.task_id
         for metric, value in zip(metrics, values, strict=True):
             key = metric_key(metric)
             known = ScrapedValue(metric=key, problem=problem)
@@ -110,7 +111,8 @@ class Scraper:
                 if before is not None and value >= before[1] and now_s > before[0]:  # less: the counter was reset
                     known.known, known.value = True, (value - before[1]) / (now_s - before[0])
             elif value is not None:
-                known.known, known.value = True, value
+                known.known = True
+                known.value = value
             self._values.setdefault(task_id, {})[key] = known
 
 
@@ -120,7 +122,7 @@ def _values_of(text: str, metrics: Sequence[objects.ScrapedMetric]) -> list[floa
 
 async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
     """Returns the page's text and an error message, which is empty on success."""
-    words = f"no answer within {ANSWER_S_MAX:.0f} s"
+    message = f"no answer within {ANSWER_S_MAX:.0f} s"
     with trio.move_on_after(ANSWER_S_MAX):
         try:
             async with await inside.connect(page.source.process_id, page.source.address, page.port) as stream:
@@ -128,11 +130,11 @@ async def _fetch(inside: InsideTasks, page: _Page) -> tuple[str, str]:
                 status, body = await get(stream, host, page.path, [_ACCEPT], ANSWER_BYTES_MAX)
             if status == 200:
                 return body.decode(errors="replace"), ""
-            words = f"HTTP {status}"
+            message = f"HTTP {status}"
         except (RuntimeFailure, NetworkError) as error:
-            words = str(error)
+            message = str(error)
         except OSError as error:
-            words = (error.strerror or str(error)).lower()
+            message = (error.strerror or str(error)).lower()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            words = "the connection broke"
-    return "", f"GET :{page.port}{without_query(page.path)}: {words}"[:MESSAGE_CHARACTERS_MAX]
+            message = "the connection broke"
+    return "", f"GET :{page.port}{without_query(page.path)}: {message}"[:MESSAGE_CHARACTERS_MAX]

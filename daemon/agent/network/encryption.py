@@ -12,7 +12,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import EncryptionReport
 from proto.process import ticker
 
-POLL_INTERVAL_S = 1.0  # devices may fail, and be mended, at any time
+POLL_INTERVAL_S = 1.0  # devices may fail, and be repaired, at any time
 
 
 def encryption_of(cluster: objects.Cluster) -> Encryption:
@@ -64,5 +64,5 @@ class EncryptionAgent:
             return
         public_keys, problem = self._network.encryption()
         # While the cluster is only preparing to encrypt, a host that cannot do so keeps working as before.
-        lacking = f"WireGuard, by which hosts send to each other ({problem})" if problem else ""
-        self._reports.encryption(report_of(public_keys, problem), lacking if self._encryption.sending else "")
+        missing = f"WireGuard, by which hosts send to each other ({problem})" if problem else ""
+        self._reports.encryption(report_of(public_keys, problem), missing if self._encryption.sending else "")

@@ -12,7 +12,7 @@ from daemon.state.tasks import ended
 from net import model
 from net.firewall.policy import matches
 from net.proxy.model import Crossing, Fallbacks, Offer, Remote, mesh_port
-from net.regions import admitted, may_call
+from net.regions import allowed_callers, may_call
 from proto.exports_pb2 import PeerRegion
 from proto.objects_pb2 import Frontend
 from proto.process.fault_boundary import RoundFaultBoundary
@@ -36,10 +36,15 @@ class RegionCalls:
 
     def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
         """Updates the values from the view. `services` must include all exported services."""
-        exported = [each for each in services if each.HasField("export")]
-        node, cluster = view.node(self._node_id), view.cluster
+        exported = [service for service in services if service.HasField("export")]
+        node = view.node(self._node_id)
+        cluster = view.cluster
         if node is None or cluster is None or not (exported or view.count("import")):
-            self.regions, self.crossings, self.fallbacks, self.offers, self._basis = None, [], {}, [], None
+            self.regions = None
+            self.crossings = []
+            self.fallbacks = {}
+            self.offers = []
+            self._basis = None
             self.boundary.reset()
             return
         here: dict[str, list[str]] = {}
@@ -47,7 +52,7 @@ class RegionCalls:
             if task.address and not ended(task):
                 here.setdefault(task.service_id, []).append(task.address)
         # A service that is being removed goes on calling until its tasks here have ended.
-        before = {each.caller.service_id: each.caller for each in self.crossings}
+        before = {crossing.caller.service_id: crossing.caller for crossing in self.crossings}
         found = ((view.frontend(key) or before.get(key), tuple(sorted(here[key]))) for key in sorted(here))
         callers = [(service, addresses) for service, addresses in found if service is not None]
         basis = (exported, callers, serves_ingress(node), cluster.region, *map(view.version, _KINDS))
@@ -56,15 +61,20 @@ class RegionCalls:
         self._basis = basis
         self._reach.follow(view)
         self._follow_peers(view)
-        self.crossings, self.fallbacks, self.offers = [], {}, []
+        self.crossings = []
+        self.fallbacks = {}
+        self.offers = []
         for caller, addresses in callers:
             self.boundary.run(caller.service_id, self._add_calls, caller, addresses, exported)
-        peers = sorted((item.region for _, item in view.items_of("region")), key=lambda each: each.name)
-        for target in exported if serves_ingress(node) else ():
-            self.boundary.run(target.service_id, self._add_export, target, peers)
+        peers = sorted((item.region for _, item in view.items_of("region")), key=lambda region: region.name)
+        if serves_ingress(node):
+            for target in exported:
+                self.boundary.run(target.service_id, self._add_export, target, peers)
         self.boundary.end_round()
-        triples = frozenset((source, each.vip, each.port) for each in self.crossings for source in each.sources)
-        regions = model.Regions(cluster.region, tuple(each for _, each in self._remotes[1]), triples)
+        triples = frozenset(
+            (source, crossing.vip, crossing.port) for crossing in self.crossings for source in crossing.sources
+        )
+        regions = model.Regions(cluster.region, tuple(imported for _, imported in self._remotes[1]), triples)
         self.regions = self.regions if regions == self.regions else regions
 
     def retry(self) -> None:
@@ -75,43 +85,57 @@ class RegionCalls:
     def _follow_peers(self, view: HostView) -> None:
         if self._remotes[0] != (versions := (view.version("region"), view.version("import"))):
             peers = {item.region.name: item.region for _, item in view.items_of("region")}
-            imports = (import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda e: e[0]))
-            found = [(peers[each.region], each) for each in imports if each.region in peers]
+            imports = (
+                import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda entry: entry[0])
+            )
+            found = [(peers[imported.region], imported) for imported in imports if imported.region in peers]
             self._remotes = versions, sorted(found, key=lambda pair: _distance(pair[0]))
 
     def _add_calls(self, caller: Frontend, addresses: tuple[str, ...], exported: Sequence[Frontend]) -> None:
-        source, reach = self._reach.values.frontend(caller), self._reach
+        source = self._reach.values.frontend(caller)
+        reach = self._reach
         allowed = [
             Remote(peer, target, port.number)
             for peer, target in self._remotes[1]
             for port in target.ports
             if may_call(reach.policies, reach.networks, source, target, port.number)
         ]
-        self.crossings += [Crossing(caller, addresses, e.target.vip, e.port, e) for e in allowed if e.target.vip]
-        for target in (each for each in exported if each.export.failover and each.vip):
-            for port in (each for each in target.export.ports if reach.allows(caller, target, each)):
-                found = [each for each in allowed if _is_failover_for(each, target, port)]
-                self.fallbacks[caller.service_id, target.service_id, port] = found
-                if port != mesh_port(target):  # the mesh has those calls already
-                    self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
+        self.crossings += [
+            Crossing(caller, addresses, imported.target.vip, imported.port, imported)
+            for imported in allowed
+            if imported.target.vip
+        ]
+        for target in (imported for imported in exported if imported.export.failover and imported.vip):
+            for port in target.export.ports:
+                if reach.allows(caller, target, port):
+                    found = [imported for imported in allowed if _is_failover_for(imported, target, port)]
+                    self.fallbacks[caller.service_id, target.service_id, port] = found
+                    if port != mesh_port(target):  # the mesh has those calls already
+                        self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
 
     def _for_routes(self, target: Frontend, port: int) -> list[Remote]:
         """Returns failover targets for routes, which call as their service but are exempt from its egress policies."""
         source = self._reach.values.frontend(target)
         return [
             remote
-            for peer, each in self._remotes[1]
-            if _is_failover_for(remote := Remote(peer, each, port), target, port)
-            and any(matches(one, source) for offered in each.ports if offered.number == port for one in offered.callers)
+            for peer, imported in self._remotes[1]
+            if _is_failover_for(remote := Remote(peer, imported, port), target, port)
+            and any(
+                matches(caller, source)
+                for offered in imported.ports
+                if offered.number == port
+                for caller in offered.callers
+            )
         ]
 
     def _add_export(self, target: Frontend, peers: Sequence[PeerRegion]) -> None:
         value = self._reach.values.frontend(target)
         for peer, port in ((peer, port) for peer in peers for port in target.export.ports):
-            if callers := admitted(self._reach.policies, self._reach.networks, value, peer.name, port):
+            if callers := allowed_callers(self._reach.policies, self._reach.networks, value, peer.name, port):
                 self.offers.append(Offer(target, port, peer, callers))
-        for port in target.export.ports if target.export.failover else ():
-            self.fallbacks["", target.service_id, port] = self._for_routes(target, port)
+        if target.export.failover:
+            for port in target.export.ports:
+                self.fallbacks["", target.service_id, port] = self._for_routes(target, port)
 
 
 def _distance(peer: PeerRegion) -> tuple[bool, int, str]:
@@ -120,6 +144,7 @@ def _distance(peer: PeerRegion) -> tuple[bool, int, str]:
 
 
 def _is_failover_for(remote: Remote, target: Frontend, port: int) -> bool:
-    other, regions = remote.target, target.export.regions
+    other = remote.target
+    regions = target.export.regions
     same = (other.tenant, other.app, other.service, remote.port) == (target.tenant, target.app, target.service, port)
     return same and (not regions or other.region in regions)

@@ -53,7 +53,7 @@ from proto import objects_pb2 as objects
 from runtime.errors import AlreadyExists, CannotStart, NotFound, RuntimeFailure
 from runtime.health.healthcheck import effective
 from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
-from runtime.health.probes import Way
+from runtime.health.probes import ProbeTarget
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.runtime import Runtime
 from runtime.written import Written
@@ -125,7 +125,6 @@ class ContainerHost:
         self.changed = changed
 
     async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
-        """See TaskHost."""
         try:
             try:
                 return await self._try_start(task, progress)
@@ -147,11 +146,12 @@ class ContainerHost:
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
-        shipped, opened = await self._project_files.prepare(task, progress), await self._open_volumes(task, progress)
+        shipped = await self._project_files.prepare(task, progress)
+        opened = await self._open_volumes(task, progress)
         progress("setting up its network and mounts")
         request = with_volumes(await self._request(task, shipped, opened), opened)
         if task.spec.container.init_tasks:
-            with self._runtime.log_held(task.meta.id):
+            with self._runtime.hold_log(task.meta.id):
                 with trio.move_on_after(ADMISSION_S_USUAL):  # they may need others, as a migration does
                     await self._admitted(task)
                 await self._init_tasks.run(task, request, progress)
@@ -186,7 +186,8 @@ class ContainerHost:
             spec if owner is task else expand_templates(owner, self._view).spec.container
         )  # DNS follows the network
         hostname = host_name(around, owner)
-        names, gateway = "", LOOPBACK
+        names = ""
+        gateway = LOOPBACK
         if owner.spec.networks:
             gateway = GATEWAY_ADDRESS
             names = self._network.resolv_conf(
@@ -198,7 +199,7 @@ class ContainerHost:
             names or resolv_conf(around),
             hostname,
             owner.address if owner.spec.networks else SELF,
-            [(each.name, gateway if each.address == HOST_GATEWAY else each.address) for each in extra_hosts],
+            [(host.name, gateway if host.address == HOST_GATEWAY else host.address) for host in extra_hosts],
             around.domainname,
         )
         mounts = await self._mounts(task, shipped, opened)
@@ -251,9 +252,9 @@ class ContainerHost:
         needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
         if not needs:
             return ()
-        devices = {name for name, each in opened.items() if each.is_device}
+        devices = {name for name, opened_volume in opened.items() if opened_volume.is_device}
         needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
-        paths = {name: each.path for name, each in opened.items()}
+        paths = {name: opened_volume.path for name, opened_volume in opened.items()}
         targets = anonymous_targets(task.spec.container.mounts, config.volumes)
         allowed = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if shipped else {}
@@ -278,14 +279,16 @@ class ContainerHost:
                     task.image_digest, partial(fill_from_image, fresh, task.image_digest)
                 )
         except VolumeFull as error:
-            for name, each in opened.items():
-                if each.path == error.path:
-                    raise TaskFailure(f"volume {name}: its files do not fit; {what_is_full(each.volume)}") from error
+            for name, opened_volume in opened.items():
+                if opened_volume.path == error.path:
+                    raise TaskFailure(
+                        f"volume {name}: its files do not fit; {what_is_full(opened_volume.volume)}"
+                    ) from error
             raise
-        for each in opened.values():
-            await trio.to_thread.run_sync(each.set_owner)
+        for opened_volume in opened.values():
+            await trio.to_thread.run_sync(opened_volume.set_owner)
         if volumes := {need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath}:
-            mounted = [each for each in prepared if each.target in volumes]
+            mounted = [prepared_mount for prepared_mount in prepared if prepared_mount.target in volumes]
             self._filled[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
 
@@ -301,17 +304,14 @@ class ContainerHost:
         return found
 
     def keeps_data(self, task: objects.Task) -> bool:
-        """See TaskHost."""
         return task.meta.id in self._keep_data
 
     def filled_targets(self, task: objects.Task) -> Sequence[str]:
-        """See TaskHost."""
         return self._filled.get(task.meta.id, ())
 
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
-        """See TaskHost."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ipv6_servers.follow, task)
             await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
@@ -341,14 +341,15 @@ class ContainerHost:
             await listeners.wait(tell)
             await self._wait_admitted(task, tell)
 
-        def circumstances() -> excuses.Circumstances:
+        def circumstances() -> excuses.CheckContext:
             if self._restore_gate.is_closed(task):
-                return excuses.Circumstances(is_restoring=True)
+                return excuses.CheckContext(is_restoring=True)
             has_new_volume = self._notes.has_new_volume(task.meta.id)
             return excuses.observe(task, self._view, self._network, has_new_volume, listeners.all_silent)
 
         find_excuse = excuses.Excuses(circumstances, known.ready or known.health in SEEN_READY).after_check
-        probes, way = task.spec.container.probes, self._way_into(task, pid)
+        probes = task.spec.container.probes
+        way = self._way_into(task, pid)
         async with trio.open_nursery() as nursery:
             await nursery.start(listeners.follow)
             if check is None and not task.spec.container.HasField("probes"):
@@ -359,7 +360,7 @@ class ContainerHost:
             await TaskProbes(probes, check, way, known, listeners.report, find_excuse).run(reachable)
             nursery.cancel_scope.cancel()
 
-    def _way_into(self, task: objects.Task, pid: int) -> Way:
+    def _way_into(self, task: objects.Task, pid: int) -> ProbeTarget:
         async def connect(port: int) -> trio.abc.Stream:
             try:
                 return await self._network.inside.connect(pid, address_within(task), port)
@@ -369,7 +370,7 @@ class ContainerHost:
         async def execute(command: Sequence[str], timeout_ms: int) -> tuple[int, bytes]:
             return await self._runtime.run_check(task.meta.id, command, timeout_ms)
 
-        return Way(address_within(task), connect, execute, self._probe_limiter)
+        return ProbeTarget(address_within(task), connect, execute, self._probe_limiter)
 
     async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
         """Waits until this host's firewall admits traffic to the task, or its first clients would be refused."""
@@ -385,13 +386,11 @@ class ContainerHost:
             await self._network.admitted(task.meta.id)
 
     def linger_s(self, task: objects.Task) -> float:
-        """See TaskHost."""
         if not task.spec.networks:
             return 0.0
         return LINGER_S if self._network.serves(task.service_id) else LINGER_ALONE_S
 
     async def wait_idle(self, task: objects.Task, pid: int) -> None:
-        """See TaskHost."""
         if not task.spec.networks:
             return  # the sockets there may be the whole host's
         with await self._network.inside.sockets(pid) as sockets:
@@ -399,28 +398,27 @@ class ContainerHost:
                 await trio.sleep(IDLE_POLL_S)
 
     async def reset_clients(self, task: objects.Task, pid: int) -> None:
-        """See TaskHost."""
         if task.spec.networks:  # else the sockets there may be the whole host's
             await self._network.reset_clients(task.service_id, task.address, pid)
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
-        """See TaskHost."""
         try:
-            return ended(task.meta.id, await stop_container(self._runtime, self._hooks, task))
+            return exit_observation(task.meta.id, await stop_container(self._runtime, self._hooks, task))
         except NotFound:
             return None
 
     async def wait_logged(self, task: objects.Task) -> None:
-        """See TaskHost."""
         await self._runtime.wait_logged(task.meta.id)
 
     async def losses(self, task: objects.Task) -> str:
-        """See TaskHost."""
         return await self._project_files.changed(task, keeps_files=self.keeps_data(task))
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
-        """See TaskHost. The layers of an isolated tenant's stopped tasks would escape its quota. A stateful
-        member may keep its role in a file, which must end with it."""
+        """Classifies what the task has written to its writable layer.
+
+        The layers of an isolated tenant's stopped tasks would escape its quota. A stateful member may keep its role in
+        a file, which must end with it.
+        """
         if await self._anonymous.keep_changed_files(task, up_unix_ms):
             self._keep_data.add(task.meta.id)
         if not (is_job(task.spec) or task.spec.HasField("stateful") or self._guard.is_isolated(task)):
@@ -429,18 +427,19 @@ class ContainerHost:
         return objects.TaskStatus.WRITTEN_NOTHING
 
     async def save_layer(self, task_id: str, folder: Path) -> None:
-        """See TaskHost."""
         await self._anonymous.save_layer(task_id, folder)
 
     async def reset(self, task: objects.Task, keeps_layer: bool) -> None:
-        """See TaskHost."""
         await self._remove_container(task, keeps_layer)
         if not keeps_layer:
             await self._runtime.layers.release(layer_of(task))
         self._folders.remove(task.meta.id)
 
     async def _remove_container(self, task: objects.Task, keeps_layer: bool) -> None:
-        """Never releases a kept layer: the task may come from an outdated view, and have passed it on."""
+        """Removes the task's containers.
+
+        Never releases a kept layer: the task may come from an outdated view, and have passed it on.
+        """
         if keeps_layer:
             await self._runtime.layers.keep(layer_of(task))
         await self._runtime.delete(task.meta.id)
@@ -448,7 +447,6 @@ class ContainerHost:
         await self._network.delete_task_network(task.meta.id)
 
     async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:
-        """See TaskHost."""
         await self._remove_container(task, keeps_layer)
         await self._volumes.release(task.meta.id)
         await self._anonymous.close(task)
@@ -469,7 +467,7 @@ def shim_group(task: objects.Task) -> str:
     return ":".join([*parts, "user" if isolation.user_namespace else ""])  # no name contains a colon
 
 
-def ended(container_id: str, exit: ContainerExit) -> ObservedContainer:
+def exit_observation(container_id: str, exit: ContainerExit) -> ObservedContainer:
     """Converts a container's exit into an observation."""
     return ObservedContainer(
         container_id,

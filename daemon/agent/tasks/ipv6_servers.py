@@ -36,7 +36,7 @@ class Ipv6Servers:
         """Adapts a task that is about to start."""
         await self._order_families(task)
         if task.runs_nginx:
-            self._known[task.meta.id] = self._around(task)
+            self._known[task.meta.id] = self._ipv6_only_peers(task)
 
     def forget(self, task_id: str) -> None:
         self._known.pop(task_id, None)
@@ -45,17 +45,18 @@ class Ipv6Servers:
         """Adapts a running task to such servers as they appear."""
         ordered_at: int | None = None  # the network's `mend_count`
         while True:
-            changed, mend_count = self._network.ipv6_needs_changed.next, self._network.mend_count
+            changed = self._network.ipv6_needs_changed.next
+            mend_count = self._network.mend_count
             if ordered_at != mend_count and await self._order_families(task):
                 ordered_at = mend_count
             if task.runs_nginx:
-                servers = self._around(task)
+                servers = self._ipv6_only_peers(task)
                 if servers - self._known.get(task.meta.id, set()):
                     await self._reload(task)
                 self._known[task.meta.id] = servers
             await changed.wait()
 
-    def _around(self, task: Task) -> set[str]:
+    def _ipv6_only_peers(self, task: Task) -> set[str]:
         return self._network.ipv6_only_services(task.networks) - {task.service_id}
 
     async def _order_families(self, task: Task) -> bool:

@@ -17,9 +17,12 @@ from net.tasks.sockets import TaskSockets
 from proto.objects_pb2 import Task
 from proto.process import ticker
 
-POLL_S_MIN, POLL_S_MAX = 0.02, 0.5
-STARTING_S, STARTING_POLL_S = 15.0, 1.0
-SETTLED_AFTER_S, SETTLED_POLL_S = 120.0, 60.0
+POLL_S_MIN = 0.02
+POLL_S_MAX = 0.5
+STARTING_S = 15.0
+STARTING_POLL_S = 1.0
+SETTLED_AFTER_S = 120.0
+SETTLED_POLL_S = 60.0
 POLL_GROWTH = 1.5
 
 Report = Callable[[Readiness], None]
@@ -64,7 +67,7 @@ class Listeners:
         since_s: dict[tuple[frozenset[int], bool], float] = {}
         with await self._network.inside.sockets(self._pid) as sockets:
             while True:
-                answering = self._answering(sockets)
+                answering = self._answering_ports(sockets)
                 is_alone = bool(self._task.spec.networks) and not self._network.serves(self._task.service_id)
                 wait = port_wait(self._task.spec, self._ports, answering, sockets.listening(), is_alone)
                 began_s = since_s.setdefault((self._declared & answering, bool(answering)), trio.current_time())
@@ -100,14 +103,15 @@ class Listeners:
         before = self._ports, self._listens
         with contextlib.suppress(NetworkError, OSError):
             if self._sockets and self._task.spec.networks and (ports := self._sockets.ip_versions()):
-                versions, listens = ports.values(), self._ports.listens or any(each.endswith("/tcp") for each in ports)
-                ipv4_only = all(each == {4} for each in versions)
+                versions = ports.values()
+                listens = self._ports.listens or any(port.endswith("/tcp") for port in ports)
+                ipv4_only = all(ip_versions == {4} for ip_versions in versions)
                 self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only, listens=listens)
                 self._listens = True
             if self._sockets and self._waited and self._ports.silent:
-                self._ports = replace(self._ports, silent=self._ports.silent - self._answering(self._sockets))
+                self._ports = replace(self._ports, silent=self._ports.silent - self._answering_ports(self._sockets))
         return (self._ports, self._listens) != before
 
-    def _answering(self, sockets: TaskSockets) -> set[int]:
-        """On the host's network, the ports that are not declared may be any program's."""
+    def _answering_ports(self, sockets: TaskSockets) -> set[int]:
+        """Returns the task's ports that answer. On the host's network, undeclared ports may be any program's."""
         return sockets.answering() if self._task.spec.networks else sockets.listening() & self._declared

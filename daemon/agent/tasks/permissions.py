@@ -16,7 +16,7 @@ from daemon.state.permissions import (
     Requester,
     applies,
     confines,
-    refused,
+    denied_access,
     required_access,
 )
 from proto import objects_pb2 as objects
@@ -35,11 +35,11 @@ class HostGuard:
     def check(self, task: objects.Task) -> None:
         """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
-        asker = Requester.of(task)
-        lacking = refused(required_access(task.spec.container), asker, task.node_id, self._own, permissions)
-        if lacking:
-            words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in lacking)
-            raise TaskFailure(f"this host does not let it {words}")
+        requester = Requester.of(task)
+        missing = denied_access(required_access(task.spec.container), requester, task.node_id, self._own, permissions)
+        if missing:
+            needed = " or ".join(f"{access.description} (`{access.command(requester)}`)" for access in missing)
+            raise TaskFailure(f"this host does not let it {needed}")
 
     def confined(self, task: objects.Task) -> bool:
         """Returns whether the task gets Fairway's AppArmor profile if it names none."""
@@ -52,12 +52,13 @@ class HostGuard:
 
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
-        ask = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
-        return not refused([ask], Requester.of(task), task.node_id, self._own, self._permissions())
+        access = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
+        return not denied_access([access], Requester.of(task), task.node_id, self._own, self._permissions())
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
         """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
-        spec, cluster = task.spec.container, self._view.cluster
+        spec = task.spec.container
+        cluster = self._view.cluster
         if cluster is None or not cluster.rehearsal:
             return spec
         if (receiver := receiver_of(spec.logging)) is not None and receiver.host:
@@ -83,11 +84,11 @@ class HostGuard:
         return tuple(path for path, _ in self._paths(task, DEVICE))
 
     def _paths(self, task: objects.Task, kind: objects.Permission.Kind.ValueType) -> list[tuple[Path, bool]]:
-        asker = Requester.of(task)
+        requester = Requester.of(task)
         return [
-            (Path(each.value), each.read_only)
-            for each in self._permissions()
-            if each.kind == kind and applies(each, asker, task.node_id)
+            (Path(permission.value), permission.read_only)
+            for permission in self._permissions()
+            if permission.kind == kind and applies(permission, requester, task.node_id)
         ]
 
     def _permissions(self) -> tuple[objects.Permission, ...]:

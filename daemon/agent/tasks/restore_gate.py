@@ -50,20 +50,20 @@ class RestoreGate:
 
     async def _wait_for_turn(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> Path | None:
         """Returns the staged folder once the task may have it, or None once no restore is staged."""
-        told = False
+        is_reported = False
         while is_staging(self._view.volume(volume.meta.id) or Volume()):
             stage = self.stages.get(volume.meta.id)
             if stage is not None and stage.folder is not None and self._is_for(stage, task_id):
                 stage.task_ids.add(task_id)
                 return stage.folder
-            if not told:
-                told = True
+            if not is_reported:
+                is_reported = True
                 progress(f"waits until volume {volume.meta.name} is restored")
             await trio.sleep(POLL_S)
         return None
 
     def _is_for(self, stage: Stage, task_id: str) -> bool:
-        task = next((each for each in self._view.tasks if each.meta.id == task_id), Task())
+        task = next((task for task in self._view.tasks if task.meta.id == task_id), Task())
         return task.desired == DESIRED_STATE_RUNNING and task.service_id in stage.service_ids
 
     def end_checks(self, task_id: str) -> None:
@@ -72,8 +72,8 @@ class RestoreGate:
             self._checks[task_id].cancel()
 
     def is_closed(self, task: Task) -> bool:
-        restored = (each for each in self._view.volumes if each.backup_status.loading or is_staging(each))
-        return any(uses(task, each) for each in restored)
+        restored = (volume for volume in self._view.volumes if volume.backup_status.loading or is_staging(volume))
+        return any(uses(task, volume) for volume in restored)
 
     async def watch(self, task: Task, watch: Callable[[Report], Awaitable[None]], report: Report) -> None:
         """Runs `watch` and forwards its reports, withholding readiness during a restore."""
@@ -111,4 +111,4 @@ class RestoreGate:
             del self._checks[task_id]
 
     def _is_wanted(self, task_id: str) -> bool:
-        return any(each.meta.id == task_id and each.desired == DESIRED_STATE_RUNNING for each in self._view.tasks)
+        return any(task.meta.id == task_id and task.desired == DESIRED_STATE_RUNNING for task in self._view.tasks)

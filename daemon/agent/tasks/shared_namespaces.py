@@ -32,14 +32,14 @@ def joined_by(task: objects.Task) -> Joins | None:
         (joining.NETWORK, task.spec.container.network_of),
         (joining.USERS, task.spec.container.isolation.user_namespace),  # it owns the other namespaces
     )
-    return Joins(task.shares_with, tuple(kind for kind, said in wanted if said))
+    return Joins(task.shares_with, tuple(kind for kind, is_wanted in wanted if is_wanted))
 
 
 def network_owner(task: objects.Task, view: HostView) -> objects.Task:
     """Returns the task that owns this task's network, which may be the task itself."""
     if not task.spec.container.network_of:
         return task
-    return next((each for each in view.tasks if each.meta.id == task.shares_with), task)
+    return next((other for other in view.tasks if other.meta.id == task.shares_with), task)
 
 
 @asynccontextmanager

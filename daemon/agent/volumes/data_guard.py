@@ -20,7 +20,7 @@ from proto.process import ticker
 from proto.process.signals import Signal
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
-from spec.volumes.storage import SEARCHING, missing_words
+from spec.volumes.storage import SEARCHING, describe_missing
 from spec.volumes.trash import is_named
 from spec.zones import is_kept
 from storage import replica
@@ -67,7 +67,7 @@ class DataGuard:
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
         """Opens a volume for a task, waiting as long as its data is missing. Raises StorageFailure."""
-        told = ""
+        last_message = ""
         if self._may_still_write(volume):
             progress(f"waits until an earlier task has let go of volume {volume.meta.name}")
             while self._may_still_write(volume):  # noqa: ASYNC110 no event
@@ -83,8 +83,8 @@ class DataGuard:
             except StorageFailure as error:
                 if not isinstance(cause := error.__cause__ or error, Missing) or self._is_booting(task_id):
                     raise
-                if (words := missing_words(volume, str(cause))) != told:
-                    progress(told := words)
+                if (message := describe_missing(volume, str(cause))) != last_message:
+                    progress(last_message := message)
             with trio.move_on_after(RETRY_S):
                 await changed.wait()
 
@@ -96,15 +96,16 @@ class DataGuard:
     async def folder(self, volume: Volume) -> Path:
         """Returns the data folder of a volume without a claim. Raises Missing or StorageFailure."""
         _check_found(volume)
-        view, volume_id = self._host.view, volume.meta.id
+        view = self._host.view
+        volume_id = volume.meta.id
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
             self._poll_now.set()
-            raise replica.missing(self._plain.path(volume_id).parent)
+            raise replica.missing_data_error(self._plain.path(volume_id).parent)
         if not is_named(volume):
             return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
         self._seen.add(volume_id)
-        while self._enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
+        while self._is_enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
             changed = self._changed.next
             self._host.reports.forget_volume(volume_id)  # force a resend: the volume may have been reset since
             self._host.reports.volume(VolumeReport(volume_id=volume_id, active=True))
@@ -112,13 +113,13 @@ class DataGuard:
         return path
 
     @property
-    def _enforced(self) -> bool:
+    def _is_enforced(self) -> bool:
         """Returns whether the leader marks new volumes as fresh; an older one does not."""
         cluster = self._host.view.cluster
         return cluster is not None and cluster.feature_level >= DATA_LEVEL
 
     def _may_create(self, volume: Volume) -> bool:
-        return volume.fresh or not (self._enforced or volume.meta.id in self._seen)
+        return volume.fresh or not (self._is_enforced or volume.meta.id in self._seen)
 
     def _exists(self, volume_id: str) -> bool:
         return replica.has_data(self._plain.path(volume_id).parent)
@@ -144,10 +145,11 @@ class DataGuard:
 
     def _folders(self) -> dict[str, Volume]:
         volumes = filter(is_named, self._host.view.volumes)
-        return {each.meta.id: each for each in volumes if not (each.HasField("claim") or each.removing)}
+        return {volume.meta.id: volume for volume in volumes if not (volume.HasField("claim") or volume.removing)}
 
     async def _report_folders(self) -> None:
-        before, reports = self._folders(), self._host.reports
+        before = self._folders()
+        reports = self._host.reports
         there = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
         folders = self._folders()
         self._seen = (self._seen | there) & folders.keys()
@@ -158,14 +160,15 @@ class DataGuard:
             if volume_id in there:
                 reports.volume(VolumeReport(volume_id=volume_id, active=True))
             elif volume is before.get(volume_id) and not self._may_create(volume):
-                problem = str(replica.missing(self._plain.path(volume_id).parent))
+                problem = str(replica.missing_data_error(self._plain.path(volume_id).parent))
                 reports.volume(VolumeReport(volume_id=volume_id, missing=True, problem=problem))
 
     async def _report_finds(self) -> None:
         finds = []
         for volume in self._host.view.sought:
             finds.append(find := await self._host.disks.find(volume.meta.id))
-            find.volume_id, find.since_unix_ms = volume.meta.id, volume.search.since_unix_ms
+            find.volume_id = volume.meta.id
+            find.since_unix_ms = volume.search.since_unix_ms
         self._host.reports.finds(finds)
 
     async def _report_unused(self) -> None:
@@ -173,10 +176,10 @@ class DataGuard:
         if (state := (known, self._host.disks.set_aside_count)) == self._all_used_at:
             return
         found = await self._host.disks.find_unused(known)
-        ids = [each.find.volume_id for each in found if not each.set_aside_of]
+        ids = [folder.find.volume_id for folder in found if not folder.set_aside_of]
         unchanged = await self._plain.unchanged(ids) if ids else ()
         self._all_used_at = None if found else state
-        self._host.disks.report_unused([each for each in found if each.find.volume_id not in unchanged])
+        self._host.disks.report_unused([folder for folder in found if folder.find.volume_id not in unchanged])
 
 
 def _check_found(volume: Volume) -> None:

@@ -37,7 +37,8 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-POLL_INTERVAL_S, POLL_DEFAULT_S = 3.0, 30.0  # the second where the host has only the default pool
+POLL_INTERVAL_S = 3.0
+POLL_DEFAULT_S = 30.0  # if the host has only the default pool
 ANSWER_S_MAX = 30.0
 UNUSED_MAX = 64  # folders that are reported
 _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
@@ -71,8 +72,8 @@ class Disks:
     def __init__(self, config: Config, holds: Holds, reports: Reports) -> None:
         self._config = storage = config.storage
         self.places = {DEFAULT_POOL: pools.PoolPlace(DEFAULT_POOL, storage.volumes_folder)}
-        self.places |= {each.name: pools.PoolPlace(**vars(each)) for each in storage.pools}
-        self._plugins = Plugins([Endpoint(**vars(each)) for each in storage.csi])
+        self.places |= {pool.name: pools.PoolPlace(**vars(pool)) for pool in storage.pools}
+        self._plugins = Plugins([Endpoint(**vars(plugin)) for plugin in storage.csi])
         self._mounts = holds.folder
         self._reports = reports
         self._pools: dict[str, Pool] = {}
@@ -87,12 +88,13 @@ class Disks:
         """Returns the folders of the pools, that of the default pool first."""
         return [
             self._config.volumes_folder,
-            *(each.path for each in self.places.values() if each.name != DEFAULT_POOL),
+            *(place.path for place in self.places.values() if place.name != DEFAULT_POOL),
         ]
 
     def driver(self, volume: Volume, pool: str) -> Driver:
         """Returns the volume's driver. Raises StorageFailure if this host has no such pool."""
-        place, kind = self.places.get(pool or DEFAULT_POOL), volume.storage.driver
+        place = self.places.get(pool or DEFAULT_POOL)
+        kind = volume.storage.driver
         if place is None:
             raise NotFound(f"its pool {pool} is no longer in the host's fairwayd.toml")
         folder = (self._config.volumes_folder if kind == BLOCK else place.path) / volume.meta.id
@@ -110,7 +112,8 @@ class Disks:
     async def read(self, pool: str, reader: Callable[[Path], T]) -> T | None:
         """Calls `reader` with a pool's folder in a thread. Returns None if the disk fails or hangs."""
         with trio.move_on_after(ANSWER_S_MAX), contextlib.suppress(OSError, ValueError):
-            path, limiter = self.places[pool].path, self._threads[pool]
+            path = self.places[pool].path
+            limiter = self._threads[pool]
             return await trio.to_thread.run_sync(reader, path, abandon_on_cancel=True, limiter=limiter)
         return None
 
@@ -121,15 +124,15 @@ class Disks:
             if (find := await self.read(name, lambda pool: find_in(pool / volume_id))) is not None:
                 find.pool = name
                 found.append(find)
-        return max(found, key=lambda each: (each.kind, each.claim))
+        return max(found, key=lambda find: (find.kind, find.claim))
 
     async def find_unused(self, known: Collection[str]) -> list[UnusedData]:
         """Returns the unused data in all pools."""
         found: list[UnusedData] = []
         for name in self.places:
-            for each in await self.read(name, lambda pool: unused_in(pool, known)) or ():
-                each.find.pool = name
-                found.append(each)
+            for folder in await self.read(name, lambda pool: unused_in(pool, known)) or ():
+                folder.find.pool = name
+                found.append(folder)
         return found
 
     def note_set_aside(self) -> None:
@@ -172,7 +175,8 @@ class Disks:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")
         with trio.move_on_after(ANSWER_S_MAX):
             pool = await self._describe(place)
-        before, self._pools[place.name] = self._pools.get(place.name, Pool()), pool
+        before = self._pools.get(place.name, Pool())
+        self._pools[place.name] = pool
         if before.problem != pool.problem:
             changed()
 

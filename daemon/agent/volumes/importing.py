@@ -39,7 +39,7 @@ Receive = Callable[[], Awaitable[bytes | None]]
 
 
 @dataclass(frozen=True)
-class Filled:
+class ImportResult:
     trash_id: str  # of the data that were replaced
     left_count: int  # files of a restored folder that existed, and were left as they are
 
@@ -58,7 +58,8 @@ class VolumeImports:
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
         """Imports an archive. `receive` returns its bytes, b"" at the end, or None if it broke off. Raises Refused."""
-        reply, unchecked_bytes = messages.ImportVolumeReply(), ROOM_STEP_BYTES
+        reply = messages.ImportVolumeReply()
+        unchecked_bytes = ROOM_STEP_BYTES
 
         async def receive_with_room() -> bytes | None:
             nonlocal unchecked_bytes
@@ -81,9 +82,10 @@ class VolumeImports:
             try:
                 done = await unpack_stream(path, receive_with_room, self._threads, before_file)
             except NoSpace as error:
-                raise NoSpace("; ".join([str(error), *self._evicted(target, kept_ids)])) from error
-            reply.files, reply.bytes = done.file_count, done.byte_count
-            reply.warnings.extend([*done.warnings, *self._evicted(target, kept_ids)])
+                raise NoSpace("; ".join([str(error), *self._eviction_warnings(target, kept_ids)])) from error
+            reply.files = done.file_count
+            reply.bytes = done.byte_count
+            reply.warnings.extend([*done.warnings, *self._eviction_warnings(target, kept_ids)])
             if not done.file_count:
                 reply.warnings.append("the archive has no files, so the volume is now empty")
 
@@ -95,7 +97,7 @@ class VolumeImports:
             reply.trash_id = await self._swap(target) if target.swap_id else (await self.fill(target, unpack)).trash_id
         return reply
 
-    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> Filled:
+    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> ImportResult:
         """Swaps in the data that `unpack` puts beside the volume's folder (storage/volume_import.py)."""
         left_count = 0
         async with self.beside(target) as path:
@@ -113,7 +115,7 @@ class VolumeImports:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(volume_import.commit, path)
         await self.wait_stored(trash_id)
-        return Filled(trash_id, left_count)
+        return ImportResult(trash_id, left_count)
 
     async def keep_replaced(self, target: messages.VolumeTarget, path: Path) -> str:
         """Arranges for the data at `path` to go to the trash when they are replaced. Returns their id there, if any."""
@@ -131,7 +133,7 @@ class VolumeImports:
         """Waits until the cluster lists a new entry, so that the printed undo works at once."""
 
         def is_stored() -> bool:
-            return any(each.id == trash_id for volume in self._view.volumes for each in entries_of(volume))
+            return any(entry.id == trash_id for volume in self._view.volumes for entry in entries_of(volume))
 
         with trio.move_on_after(STORED_S_MAX):
             while trash_id and self._view.has_trash and not is_stored():  # noqa: ASYNC110 for a moment
@@ -139,9 +141,9 @@ class VolumeImports:
 
     def _evictable_ids(self, target: messages.VolumeTarget) -> set[str]:
         entries = self._host.evictor.evictable_for(self._view.volume(target.volume_id) or Volume())
-        return {each.id for each in entries if not each.is_going}
+        return {entry.id for entry in entries if not entry.is_being_deleted}
 
-    def _evicted(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
+    def _eviction_warnings(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
         if count := len(kept_ids - self._evictable_ids(target)):
             yield f"the trash has given up {count} of its entries meanwhile, as `fairway events` shows"
 

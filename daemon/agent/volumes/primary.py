@@ -11,7 +11,7 @@ import trio
 
 from daemon.agent.volumes import conversion, space
 from daemon.agent.volumes.inner_trash import list_replaced, roll_back, trash_steps
-from daemon.agent.volumes.replication import Point, Sending
+from daemon.agent.volumes.replication import Point, ReplicationSender
 from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
 from daemon.state.claims import DELETE, GROW, retained_copies
@@ -19,7 +19,15 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
 from proto.storage_pb2 import Claim, CopyHeader, Trashed, VolumeCopy
-from spec.volumes.storage import CSI, IMAGE, INTERVAL_MS_DEFAULT, Can, awaits_snapshot, capabilities, is_incremental
+from spec.volumes.storage import (
+    CSI,
+    IMAGE,
+    INTERVAL_MS_DEFAULT,
+    DriverCapability,
+    awaits_snapshot,
+    capabilities,
+    is_incremental,
+)
 from spec.volumes.trash import can_be_kept, in_trash
 from storage import erase, trash, volume_import
 from storage.drivers.driver import Driver
@@ -36,7 +44,7 @@ UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 
 
 class Primary(Role):
-    _sending: Sending
+    _sending: ReplicationSender
 
     def __init__(self, host: VolumeHost, volume: Volume) -> None:
         super().__init__(host, volume)
@@ -117,7 +125,7 @@ class Primary(Role):
 
     async def _tidy_once(self, own_pin_count: int = 0) -> None:
         """Finishes what an interrupted import has left in the mounted volume."""
-        if not self._opened and Can.FILES in capabilities(self.volume.storage):
+        if not self._opened and DriverCapability.FILES in capabilities(self.volume.storage):
             self._opened = True
             if self.host.pins[self.id] <= own_pin_count:  # so no import is under way
                 await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
@@ -125,11 +133,12 @@ class Primary(Role):
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            self._sending = Sending(self, self._readable, nursery)
+            self._sending = ReplicationSender(self, self._readable, nursery)
             await super().run()
 
     async def step(self) -> float:
-        volume, report = self.volume, self.report
+        volume = self.volume
+        report = self.report
         self._forget_tasks()
         if report.released or report.discarded or volume.claim.state == Claim.STATE_EXPIRED:
             return math.inf
@@ -172,10 +181,11 @@ class Primary(Role):
         return 0 if record.primary and not record.released else wait_s
 
     def _covered_copies(self) -> list[VolumeCopy]:
-        return [each for each in retained_copies(self.volume) if self.hold.covers(each.node_id)]
+        return [copy for copy in retained_copies(self.volume) if self.hold.covers(copy.node_id)]
 
     async def _serve(self) -> float:
-        volume, report = self.volume, self.report
+        volume = self.volume
+        report = self.report
         if not report.active or report.problem:
             await self._activate()
             if report.released:
@@ -197,7 +207,8 @@ class Primary(Role):
     def _forget_tasks(self) -> None:
         left = [*filter(self.host.has_task, self.hold.tasks)]
         if left != self.hold.tasks:
-            self.hold.tasks, self._due_s = left, 0.0
+            self.hold.tasks = left
+            self._due_s = 0.0
             self.report.failed.pop(self._growth, None)
             self._used_s = trio.current_time()
             self.host.holds.save()
@@ -211,7 +222,9 @@ class Primary(Role):
         return math.inf
 
     async def _activate(self) -> None:
-        volume, report, replica = self.volume, self.report, self.replica
+        volume = self.volume
+        report = self.report
+        replica = self.replica
         await conversion.finish(self)
         record = await replica.record()
         if record.released and record.claim == report.claim and volume.claim.state != Claim.STATE_ACTIVE:
@@ -234,23 +247,26 @@ class Primary(Role):
                 await self._mount()  # the previous host keeps its data until this mount has worked
         if volume.source.HasField("snapshot") and not volume.created and volume.storage.driver == IMAGE:
             await self._mount()  # a clone does not share the trash of its source
-            await trio.to_thread.run_sync(erase.superseded, self.driver.data.with_name(trash.INNER))
+            await trio.to_thread.run_sync(erase.remove_superseded, self.driver.data.with_name(trash.INNER))
         if can_be_kept(volume):
             await self._sending.read_sent()
-        has_snapshots = volume.storage.driver != CSI and Can.SNAPSHOT in capabilities(volume.storage)
+        has_snapshots = volume.storage.driver != CSI and DriverCapability.SNAPSHOT in capabilities(volume.storage)
         if has_snapshots and volume.claim.state == Claim.STATE_GRANTED and not volume.conversion.copied:
             here = await self.driver.points()
             await self._mount()  # raises where the fence has hidden them
-            for missing in {each.id for each in volume.snapshots if each.handle} - {*here}:
+            for missing in {snapshot.id for snapshot in volume.snapshots if snapshot.handle} - {*here}:
                 report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
             self.note_snapshots(here)
         if volume.claim.state == Claim.STATE_GRANTED:
             self._used_s = trio.current_time()
-        report.active, report.problem, report.missing = True, "", False
+        report.active = True
+        report.problem = ""
+        report.missing = False
         self.changed.set()
 
     async def _clone(self) -> None:
-        source, point = self.volume.source.volume_id, self.volume.source.snapshot.id
+        source = self.volume.source.volume_id
+        point = self.volume.source.snapshot.id
         async with keep_mounted(self.host, source) as driver, driver.sending(point, "") as stream:
             await self.replica.receive(CopyHeader(point=point), (bytes(data) async for data in stream), ())
 
@@ -264,7 +280,8 @@ class Primary(Role):
                 self.host.holds.save()
             self._used_s = trio.current_time()
             if self._has_final_point:  # mounting changes the image
-                self._sending.newest, self._dirty = None, True
+                self._sending.newest = None
+                self._dirty = True
             await self.replica.check()
             await driver.mount()
         if not self.leased:
@@ -276,16 +293,19 @@ class Primary(Role):
 
     async def _change(self) -> None:
         """Applies growth, snapshots, a restore or a conversion. Each is tried once, and reported until acknowledged."""
-        volume, report, driver = self.volume, self.report, self.driver
+        volume = self.volume
+        report = self.report
+        driver = self.driver
         asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
             asked[self._growth] = self._grow
-        for each in volume.snapshots if volume.created else ():
-            may_be_read = self.host.pins[self.id] and each.trash.end != Trashed.END_EVICTED
-            if each.discard and not self._sending.busy and not may_be_read:
-                asked[DELETE + each.id] = partial(driver.delete_snapshot, each)
-            elif not each.discard and not each.handle and not (each.HasField("trash") and self._in_use):
-                asked[each.id] = partial(driver.snapshot, each.id)
+        if volume.created:
+            for snapshot in volume.snapshots:
+                may_be_read = self.host.pins[self.id] and snapshot.trash.end != Trashed.END_EVICTED
+                if snapshot.discard and not self._sending.busy and not may_be_read:
+                    asked[DELETE + snapshot.id] = partial(driver.delete_snapshot, snapshot)
+                elif not snapshot.discard and not snapshot.handle and not (snapshot.HasField("trash") and self._in_use):
+                    asked[snapshot.id] = partial(driver.snapshot, snapshot.id)
         if volume.HasField("restore") and not self._in_use:
             asked[volume.restore.id] = partial(roll_back, self)
         if volume.claim.state == Claim.STATE_ACTIVE:
@@ -300,7 +320,8 @@ class Primary(Role):
                     report.done[key] = await change() or ""
                 except (StorageFailure, OSError) as error:
                     report.failed[key] = format_error(error)
-                self._dirty, self._due_s = True, 0.0
+                self._dirty = True
+                self._due_s = 0.0
         if volume.claim.state == Claim.STATE_ACTIVE:
             for results in (report.done, report.failed):
                 for key in {*results} - asked.keys():
@@ -314,17 +335,21 @@ class Primary(Role):
 
     async def _replicate(self) -> float:
         """Takes replication points at half the interval: the other half is for sending them."""
-        volume, sending = self.volume, self._sending
+        volume = self.volume
+        sending = self._sending
         copies = retained_copies(volume) if is_incremental(volume.storage) else []
         if volume.claim.state != Claim.STATE_ACTIVE:
             return math.inf
         sending.follow(self._covered_copies() if copies else ())
         if volume.move.id != self._move_id:
-            self._move_id, self._dirty, self._due_s = volume.move.id, True, 0.0
+            self._move_id = volume.move.id
+            self._dirty = True
+            self._due_s = 0.0
             sending.try_again()
         if not copies:
-            if self._used_s and not sending.busy and Can.REPLICATE in capabilities(volume.storage):
-                sending.newest, self._dirty = None, True
+            if self._used_s and not sending.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
+                sending.newest = None
+                self._dirty = True
                 with contextlib.suppress(NoTracker):  # that is no problem until it has a copy
                     await sending.prune()
             return math.inf
@@ -342,24 +367,26 @@ class Primary(Role):
     async def _mark(self) -> None:
         await self._readable()
         await self._sending.prune()
-        in_use, taken = self._in_use, clock.unix_ms()
+        in_use = self._in_use
+        taken = clock.unix_ms()
         suffix = self.driver.final_suffix if self._ends_unmounted else ""
         name = f"{point_prefix(self.report.claim, taken)}{new_id()[:8]}{suffix}"
         await self.driver.mark(name)
-        self._sending.newest, self._dirty = Point(name, taken, is_final=bool(suffix)), in_use
+        self._sending.newest = Point(name, taken, is_final=bool(suffix))
+        self._dirty = in_use
         self.changed.set()
 
     def _report_copies(self) -> None:
         del self.report.copies[:]
         self.report.copies.extend(self._sending.copies(self.clean))
-        for each in self.report.copies:
-            each.problem = each.problem or self._mark_problem
-            if each.problem and each.node_id == self.volume.move.node_id:
-                self.report.failed[self.volume.move.id] = each.problem
+        for copy in self.report.copies:
+            copy.problem = copy.problem or self._mark_problem
+            if copy.problem and copy.node_id == self.volume.move.node_id:
+                self.report.failed[self.volume.move.id] = copy.problem
 
     async def _measure(self) -> float:
         """Notes whether the volume is full, for as long as it is mounted."""
-        if self._used_s is None or Can.GROW not in capabilities(self.volume.storage):
+        if self._used_s is None or DriverCapability.GROW not in capabilities(self.volume.storage):
             return math.inf
         if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
@@ -370,7 +397,7 @@ class Primary(Role):
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""
         if self._used_s is None or self._in_use or self._sending.busy:
             return math.inf
-        idle_s = ATTACHED_IDLE_S if Can.ATTACH in capabilities(self.volume.storage) else IDLE_S
+        idle_s = ATTACHED_IDLE_S if DriverCapability.ATTACH in capabilities(self.volume.storage) else IDLE_S
         if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
             return left_s
         with contextlib.suppress(StorageFailure):  # a process on the host has it open
@@ -379,10 +406,11 @@ class Primary(Role):
         return math.inf
 
     async def _release(self) -> float:
-        volume, sending = self.volume, self._sending
+        volume = self.volume
+        sending = self._sending
         if self._has_users:
             return POLL_INTERVAL_S
-        if Can.ATTACH not in capabilities(volume.storage) and not self._delivered:
+        if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._delivered:
             if self._dirty or sending.newest is None or self._ends_unmounted != self._has_final_point:
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
@@ -391,11 +419,11 @@ class Primary(Role):
                     sending.try_again()
             sending.follow(self._covered_copies())
             self._report_copies()
-            self._delivered = any(each.current and each.node_id == volume.move.node_id for each in self.report.copies)
+            self._delivered = any(copy.current and copy.node_id == volume.move.node_id for copy in self.report.copies)
             if not self._delivered:
                 return math.inf
             self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
-        others_follow = any(not each.current and not each.problem for each in sending.copies(self.clean))
+        others_follow = any(not copy.current and not copy.problem for copy in sending.copies(self.clean))
         if self._has_final_point and others_follow and trio.current_time() < self._release_s:
             return POLL_INTERVAL_S
         sending.follow(())
@@ -407,15 +435,16 @@ class Primary(Role):
 
 async def usable(host: VolumeHost, volume_id: str, waiting: Callable[[], None] = lambda: None) -> Primary:
     """Waits until tasks may use the volume. Raises StorageFailure if it has a problem."""
-    began_s, told = trio.current_time(), False
+    began_s = trio.current_time()
+    is_reported = False
     while True:
         role = host.roles.get(volume_id)
         if isinstance(role, Primary) and role.report.problem:
             raise (Missing if role.report.missing else StorageFailure)(role.report.problem)
         if isinstance(role, Primary) and role.usable:
             return role
-        if not told and trio.current_time() > began_s + 1:
-            told = True
+        if not is_reported and trio.current_time() > began_s + 1:
+            is_reported = True
             waiting()
         with trio.move_on_after(POLL_INTERVAL_S if role is not None else POLL_INTERVAL_S / 10):
             await (role.changed.next if role is not None else trio.Event()).wait()

@@ -25,10 +25,11 @@ RECORD = ".rehearsal"  # in the first pool: the id of the history, then those of
 
 
 class RehearsalData:
-    """`pools` are the folders of the host's pools."""
+    """Tracks the data of a rehearsal on this host. `pools` are the folders of the host's pools."""
 
     def __init__(self, view: HostView, pools: Sequence[Path]) -> None:
-        self._view, self._pools = view, pools
+        self._view = view
+        self._pools = pools
         self._recorded: list[str] | None = None  # None: not read yet
 
     async def update(self) -> int:
@@ -37,11 +38,14 @@ class RehearsalData:
             return 0
         if self._recorded is None:
             self._recorded = await trio.to_thread.run_sync(self._read)
-        volume_ids, count, wanted = self._recorded[1:], 0, []
+        volume_ids = self._recorded[1:]
+        count = 0
+        wanted = []
         if self._recorded and self._recorded[0] not in cluster.histories:
-            count, volume_ids = await trio.to_thread.run_sync(self._set_aside, volume_ids), []
+            count = await trio.to_thread.run_sync(self._set_aside, volume_ids)
+            volume_ids = []
         if cluster.rehearsal:
-            wanted = [cluster.histories[-1], *sorted({*volume_ids, *(each.meta.id for each in self._view.volumes)})]
+            wanted = [cluster.histories[-1], *sorted({*volume_ids, *(volume.meta.id for volume in self._view.volumes)})]
         if wanted != self._recorded:
             await trio.to_thread.run_sync(self._write, wanted)
             self._recorded = wanted
@@ -62,10 +66,10 @@ class RehearsalData:
 
     def _set_aside(self, volume_ids: Sequence[str]) -> int:
         folders = [
-            pool / each
+            pool / volume_id
             for pool in self._pools
-            for each in volume_ids
-            if each.replace("-", "").isalnum() and (pool / each).exists()
+            for volume_id in volume_ids
+            if volume_id.replace("-", "").isalnum() and (pool / volume_id).exists()
         ]
         for folder in folders:
             aside = set_aside(folder, new_note(Trashed.CAUSE_DIVERGED, folder.name))

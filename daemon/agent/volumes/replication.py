@@ -26,9 +26,12 @@ CHUNKS_AHEAD_MAX = 2
 ANSWER_S_MAX = 20.0
 STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
 FAILURES_UNREPORTED_MAX = 2
-BACK_OFF_S, BACK_OFF_S_MAX = 0.5, 5.0
-REFUSED_PAUSE_FACTOR, REFUSED_PAUSE_S_MAX = 9, 600.0  # times the duration of the transfer
-_NO_ROOM, _NOT_POSSIBLE = grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.FAILED_PRECONDITION
+BACK_OFF_S = 0.5
+BACK_OFF_S_MAX = 5.0
+REFUSED_PAUSE_FACTOR = 9  # times the duration of the transfer
+REFUSED_PAUSE_S_MAX = 600.0
+_NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
+_NOT_POSSIBLE = grpc.StatusCode.FAILED_PRECONDITION
 
 
 @dataclass(frozen=True)
@@ -52,14 +55,17 @@ class _Sender:
     out_of_space: bool = False  # the copy had no room for the changes beside its last point
 
     def pause_s(self, now_s: float) -> float:
-        """A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy."""
+        """Returns the delay before the next transfer.
+
+        A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy.
+        """
         pause_s = min(BACK_OFF_S * self.failures, BACK_OFF_S_MAX)
         if self.refusals <= FAILURES_UNREPORTED_MAX or self.sending_since_s is None:
             return pause_s
         return max(pause_s, min(REFUSED_PAUSE_FACTOR * (now_s - self.sending_since_s), REFUSED_PAUSE_S_MAX))
 
 
-class Sending:
+class ReplicationSender:
     """Sends `newest` whenever the role signals a change."""
 
     def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
@@ -75,12 +81,12 @@ class Sending:
     async def read_sent(self) -> None:
         """Reads which points the volume's data have sent. Data without a record count as the newest."""
         volume = self._role.volume
-        newest_unix_ms = max([clock.unix_ms(), *(each.taken_unix_ms for each in volume.copies)])
+        newest_unix_ms = max([clock.unix_ms(), *(copy.taken_unix_ms for copy in volume.copies)])
         first = point_prefix(volume.claim.number, newest_unix_ms + 1)
         self._sent = await trio.to_thread.run_sync(SentPoints, self._role.driver.folder, first)
 
     def follow(self, copies: Collection[VolumeCopy]) -> None:
-        wanted = {each.id: each for each in copies}
+        wanted = {copy.id: copy for copy in copies}
         for copy_id in self._senders.keys() - wanted.keys():
             self._senders[copy_id].scope.cancel()
         for copy_id in sorted(wanted.keys() - self._senders.keys()):
@@ -89,7 +95,8 @@ class Sending:
         for copy_id, copy in wanted.items():
             sender = self._senders[copy_id]
             if copy.taken_unix_ms < sender.stored_unix_ms:  # its host has lost it
-                sender.has, sender.told.taken_unix_ms = None, 0
+                sender.has = None
+                sender.told.taken_unix_ms = 0
                 self._role.changed.set()
             sender.stored_unix_ms = copy.taken_unix_ms
             if self._sent is not None and sender.has is None and (node := self._role.host.view.node(copy.node_id)):
@@ -97,20 +104,22 @@ class Sending:
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
-        for each in self._senders.values():
-            if each.failures:
-                each.failures, each.refusals, each.told.problem = 0, 0, ""
+        for sender in self._senders.values():
+            if sender.failures:
+                sender.failures = 0
+                sender.refusals = 0
+                sender.told.problem = ""
                 self._role.changed.set()
 
     @property
     def busy(self) -> bool:
-        return any(each.busy for each in self._senders.values())
+        return any(sender.busy for sender in self._senders.values())
 
     def copies(self, clean: bool) -> list[VolumeCopy]:
         """Returns the status of each copy. `clean` means that nothing was written since the newest point."""
-        for each in self._senders.values():
-            each.told.current = clean and each.has is not None and each.has == self.newest
-        return [each.told for each in self._senders.values()]
+        for sender in self._senders.values():
+            sender.told.current = clean and sender.has is not None and sender.has == self.newest
+        return [sender.told for sender in self._senders.values()]
 
     async def prune(self) -> None:
         """Deletes the points that no copy builds on."""
@@ -119,10 +128,10 @@ class Sending:
         if self._inherited is None:
             self._inherited = {*points}
         self._role.note_snapshots(points)
-        kept = {*self._role.report.unknown_snapshots, *(each.id for each in self._role.volume.snapshots)}
+        kept = {*self._role.report.unknown_snapshots, *(snapshot.id for snapshot in self._role.volume.snapshots)}
         kept |= self._role.pinned
-        for each in self._senders.values():
-            kept |= self._inherited if each.needs is None else each.needs
+        for sender in self._senders.values():
+            kept |= self._inherited if sender.needs is None else sender.needs
         await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))
 
     async def _run(self, sender: _Sender) -> None:
@@ -134,7 +143,10 @@ class Sending:
                 sender.sending_since_s = None
                 try:
                     if await self._update(sender):
-                        sender.failures, sender.refusals, sender.told.problem, sender.out_of_space = 0, 0, "", False
+                        sender.failures = 0
+                        sender.refusals = 0
+                        sender.told.problem = ""
+                        sender.out_of_space = False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
                     sender.failures += 1
@@ -182,11 +194,13 @@ class Sending:
                 await trio.to_thread.run_sync(self._sent.note, node.meta.name, point.name)
             await self._send(sender, channel, self._header(point.name, parent))
             has = has if parent else set()
-        sender.needs, sender.told.taken_unix_ms = {point.name}, point.taken_unix_ms
+        sender.needs = {point.name}
+        sender.told.taken_unix_ms = point.taken_unix_ms
         for snapshot in role.volume.snapshots:
             if snapshot.id in here - has and not snapshot.discard:
                 await self._send(sender, channel, self._header(snapshot.id, point.name, snapshot=True))
-        sender.has, sender.told.ahead = point, False
+        sender.has = point
+        sender.told.ahead = False
         return True
 
     def _header(self, point: str = "", parent: str = "", snapshot: bool = False) -> CopyHeader:

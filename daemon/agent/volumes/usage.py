@@ -11,7 +11,7 @@ from daemon.agent.volumes import space
 from daemon.agent.volumes.primary import Primary
 from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.disk_space import used_and_total_bytes
-from spec.volumes.storage import Can, capabilities
+from spec.volumes.storage import DriverCapability, capabilities
 
 
 async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
@@ -20,13 +20,18 @@ async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
 
     async def measure(role: Primary) -> None:
         if (status := await space.measure(role.driver)) is not None:
-            (used, whole), meta = used_and_total_bytes(status), role.volume.meta
+            (used, whole) = used_and_total_bytes(status)
+            meta = role.volume.meta
             names = meta.id, meta.tenant or "default", role.volume.app, meta.name
             read_only = bool(status.f_flag & os.ST_RDONLY)
             found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail, read_only))
 
     async with trio.open_nursery() as nursery:
         for role in host.roles.values():
-            if isinstance(role, Primary) and role.mounted and Can.GROW in capabilities(role.volume.storage):
+            if (
+                isinstance(role, Primary)
+                and role.mounted
+                and DriverCapability.GROW in capabilities(role.volume.storage)
+            ):
                 nursery.start_soon(measure, role)
-    return sorted(found, key=lambda each: each.volume_id)
+    return sorted(found, key=lambda sample: sample.volume_id)

@@ -31,7 +31,8 @@ V = TypeVar("V")
 PUBLIC: Channel = ("public", "")  # every host subscribes to it
 EVERYTHING: Channel = ("everything", "")  # every service is offered on it
 ROUTES: Channel = ("routes", "")
-_SELECTED, _PEER = "selected", "peer"  # the two sides of a policy
+_SELECTED = "selected"  # one side of a policy
+_PEER = "peer"  # the other side
 _Place = tuple[str, str]  # tenant and app; without an app: the whole tenant
 
 
@@ -82,7 +83,12 @@ class Channels:
     def offered(self, service_id: str, networks: Iterable[str]) -> frozenset[Channel]:
         """Returns the channels that a service is offered on. `networks` are those of its endpoints."""
         sides = self._sides.get(service_id, ())
-        channels = {EVERYTHING, service_channel(service_id), *sides, *(("network", each) for each in networks)}
+        channels = {
+            EVERYTHING,
+            service_channel(service_id),
+            *sides,
+            *(("network", network_id) for network_id in networks),
+        }
         if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
             channels.add(PUBLIC)
         if (service := self._services.get(service_id)) is not None:
@@ -95,8 +101,8 @@ class Channels:
 
     def of_task(self, task: objects.Task, node: objects.Node) -> frozenset[Channel]:
         container = spec_of(task).container
-        channels = {service_channel(task.service_id), *(("network", each) for each in task.networks)}
-        channels.update(("vip", each) for each in container.dns_servers)  # its host queries them on its behalf
+        channels = {service_channel(task.service_id), *(("network", network) for network in task.networks)}
+        channels.update(("vip", server) for server in container.dns_servers)  # its host queries them on its behalf
         for side, policy_id in self._sides.get(task.service_id, ()):
             channels.add((_PEER if side == _SELECTED else _SELECTED, policy_id))
         if container.host_network and node.meta.labels.get(ENDPOINTS_LABEL) != NEEDED:
@@ -118,7 +124,8 @@ class Channels:
         before = self._services.get(service_id)
         if before == after:
             return set()
-        touched, sides = {service_id}, set(self._sides.get(service_id, ()))
+        touched = {service_id}
+        sides = set(self._sides.get(service_id, ()))
         for channel in sides:
             self._set_side(service_id, channel, present=False)
         if before is not None:
@@ -127,7 +134,7 @@ class Channels:
         if after is not None:
             self._services[service_id] = after
             touched |= self._index(service_id, after, present=True)
-            for policy_id in _at(self._policies_at, _places(after.named)):
+            for policy_id in _services_at(self._policies_at, _places(after.named)):
                 for side, selector in self._policies[policy_id].selectors:
                     if matches(selector, after.named):
                         self._set_side(service_id, (side, policy_id), present=True)
@@ -138,13 +145,14 @@ class Channels:
 
     def _index(self, service_id: str, service: _Service, *, present: bool) -> set[str]:
         """Returns the services that its routes may lead to."""
-        tenant, app = service.named.tenant, service.named.app
+        tenant = service.named.tenant
+        app = service.named.app
         for place in _places(service.named):
             _set_member(self._services_at, place, service_id, present=present)
         for name in service.routes_to:
             _set_member(self._routed, (tenant, app, name), service_id, present=present)
         of_app = self._services_at.get((tenant, app), ()) if service.routes_to else ()
-        return {each for each in of_app if self._services[each].named.service in service.routes_to}
+        return {other_id for other_id in of_app if self._services[other_id].named.service in service.routes_to}
 
     def _set_policy(self, policy_id: str, after: _Sides | None) -> set[str]:
         before = self._policies.get(policy_id)
@@ -175,7 +183,9 @@ class Channels:
     def _update_public(self, policy_id: str) -> Collection[str]:
         """Updates whether a policy guards a published port. Returns its peers if that changed."""
         selected = self._members.get((_SELECTED, policy_id), ())
-        public = any(self._services[each].published for each in selected) and self._policies[policy_id].ingress
+        public = (
+            any(self._services[service_id].published for service_id in selected) and self._policies[policy_id].ingress
+        )
         if public == (policy_id in self._public):
             return ()
         self._public ^= {policy_id}
@@ -194,7 +204,8 @@ def _with_sides(service: objects.Service | None) -> tuple[_Service | None, _Side
 def _service(service: objects.Service | None) -> _Service | None:
     if service is None:
         return None
-    meta, routes = service.meta, [*service.spec.http.routes, *service.transition.kept_http.routes]
+    meta = service.meta
+    routes = [*service.spec.http.routes, *service.transition.kept_http.routes]
     named = Frontend(
         service_id=meta.id,
         service=meta.name,
@@ -222,8 +233,8 @@ def _places(service: Frontend) -> tuple[_Place, _Place]:
     return (service.tenant, service.app), (service.tenant, "")
 
 
-def _at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
-    return {each for place in places for each in index.get(place, ())}
+def _services_at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
+    return {service_id for place in places for service_id in index.get(place, ())}
 
 
 def _set_member(index: dict[K, set[V]], key: K, member: V, *, present: bool) -> None:

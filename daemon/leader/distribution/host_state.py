@@ -55,7 +55,8 @@ class HostStates:
     """Follows `store` by change batches. It keeps no protobuf messages of its own, since each takes kilobytes."""
 
     def __init__(self, store: Store, open_variables: OpenVariables = lambda _: None) -> None:
-        self._store, self._open_variables = store, open_variables
+        self._store = store
+        self._open_variables = open_variables
         self.revision = store.revision
         self.boundaries = self._frontends, self._endpoints = FaultBoundary(DISTRIBUTION), FaultBoundary(DISTRIBUTION)
         self._rederive: set[str] = set()  # ids of services: a fault or a primary affects all their endpoints
@@ -63,7 +64,8 @@ class HostStates:
         self._own: dict[str, dict[str, Source]] = {}  # by node id
         self._holder: dict[str, str] = {}  # key of an own item -> node id
         self._of_regions = list(region_items(store))  # keys
-        self._partial, self._stretched = partial_by_default(store), is_any_stretched(store)
+        self._partial = partial_by_default(store)
+        self._stretched = is_any_stretched(store)
         self._common.update((key, _serialised(item)) for key, item in self._all_common())
         for own in self._all_own():
             self._set_own(*own)
@@ -95,9 +97,9 @@ class HostStates:
         batch's revision or later, because items are derived from its current contents."""
         self.revision = max(self.revision, batch.revision)
         deltas = Deltas(HostState(revision=self.revision))
-        for key, item in self._derived(batch).items():
+        for key, item in self._common_items(batch).items():
             self._set_common(deltas, key, item)
-        for own in self._owned(batch):
+        for own in self._host_items(batch):
             for node_id, put in self._set_own(*own):
                 state = deltas.per_node.setdefault(node_id, HostState(revision=self.revision))
                 if put is None:
@@ -106,7 +108,7 @@ class HostStates:
                     state.put.append(self._own_item(own[0], put))
         return deltas
 
-    def _owned(self, batch: ChangeBatch) -> Iterable[OwnItem]:
+    def _host_items(self, batch: ChangeBatch) -> Iterable[OwnItem]:
         """Returns the per-host items that a batch may have changed, each once."""
         if batch.resync:
             found = [*((key, None, "") for key in self._holder), *self._all_own()]
@@ -123,12 +125,12 @@ class HostStates:
             return [own for task in tasks for own in self._task_items(task.meta.id, task)]
         if change.table == "volumes":
             now = _volume_items(self._store.get(objects.Volume, change.id))
-            past = (cast(objects.Volume | None, each) for each in (change.before, change.after))
-            left = {key for each in past for key, _, _ in _volume_items(each)} - {key for key, _, _ in now}
+            past = (cast(objects.Volume | None, volume) for volume in (change.before, change.after))
+            left = {key for volume in past for key, _, _ in _volume_items(volume)} - {key for key, _, _ in now}
             return [*((key, None, "") for key in sorted(left)), *now]
         return []
 
-    def _derived(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
+    def _common_items(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
         """Returns the common items that a batch may have changed, with None for removed ones."""
         seen: dict[str, HostItem | None] = {}
         before = self._partial, self._stretched
@@ -150,7 +152,8 @@ class HostStates:
         return seen
 
     def _common_of(self, change: Change) -> dict[str, HostItem | None]:
-        store, identifier = self._store, change.id
+        store = self._store
+        identifier = change.id
         items = _plain_items(change.table, identifier, store)
         match change.table:
             case "tasks":
@@ -177,12 +180,13 @@ class HostStates:
 
     def _common_of_task(self, change: Change) -> dict[str, HostItem | None]:
         items = {f"endpoint/{change.id}": self._endpoint(change.id)}
-        for task in (each for each in (change.before, change.after) if isinstance(each, objects.Task)):
-            node = self._store.get(objects.Node, task.node_id)
-            is_away = node is None or node.state == objects.NODE_STATE_DOWN
-            items |= self._of_members(
-                task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
-            )
+        for task in (change.before, change.after):
+            if isinstance(task, objects.Task):
+                node = self._store.get(objects.Node, task.node_id)
+                is_away = node is None or node.state == objects.NODE_STATE_DOWN
+                items |= self._of_members(
+                    task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
+                )
         return items
 
     def _of_members(self, task: objects.Task, may_be_lost: bool) -> dict[str, HostItem | None]:
@@ -204,7 +208,8 @@ class HostStates:
         items[f"alerts/{change.id}"] = _alerts_item(service)
         if self._endpoints.faults:
             self._rederive.add(change.id)
-        before, after = cast(objects.Service | None, change.before), cast(objects.Service | None, change.after)
+        before = cast(objects.Service | None, change.before)
+        after = cast(objects.Service | None, change.after)
         if (
             before is not None
             and after is not None
@@ -217,7 +222,8 @@ class HostStates:
     def _common_of_node(self, change: Change) -> dict[str, HostItem | None]:
         node = self._store.get(objects.Node, change.id)
         items = {f"node/{change.id}": _node_item(node, self._partial, self._stretched) if node is not None else None}
-        before, after = cast(objects.Node | None, change.before), cast(objects.Node | None, change.after)
+        before = cast(objects.Node | None, change.before)
+        after = cast(objects.Node | None, change.after)
         if _has_vote(before) != _has_vote(after):
             for image in self._store.table(objects.Image):
                 items |= _plain_items("images", image.meta.id, self._store)
@@ -231,7 +237,12 @@ class HostStates:
         store = self._store
         leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
         for item in itertools.chain(
-            (_plain_item(store, kind, each) for kind in KINDS if kind.for_hosts for each in store.table(kind.message)),
+            (
+                _plain_item(store, kind, stored)
+                for kind in KINDS
+                if kind.for_hosts
+                for stored in store.table(kind.message)
+            ),
             _node_items(store),
             map(_tenant_item, store.table(objects.Tenant)),
             (self._frontend(service.meta.id) for service in store.table(objects.Service)),
@@ -266,7 +277,9 @@ class HostStates:
     def _task_items(self, task_id: str, task: objects.Task | None) -> list[OwnItem]:
         """Returns a task's items: the task while anything of it is on its host, its log while the task is stored,
         and the images that its replacement will need."""
-        key, log_key, ahead_key = f"task/{task_id}", f"log/{task_id}", f"ahead/{task_id}"
+        key = f"task/{task_id}"
+        log_key = f"log/{task_id}"
+        ahead_key = f"ahead/{task_id}"
         if task is None or not task.node_id:
             return [(key, None, ""), (log_key, None, ""), (ahead_key, None, "")]
         service = self._store.get(objects.Service, task.service_id)
@@ -278,7 +291,8 @@ class HostStates:
         ]
 
     def _set_common(self, deltas: Deltas, key: str, item: HostItem | None) -> None:
-        before, after = self._common.get(key), _serialised(item) if item is not None else b""
+        before = self._common.get(key)
+        after = _serialised(item) if item is not None else b""
         if (before or b"") == after:
             return
         if before is not None:
@@ -337,7 +351,8 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
         return before != after
     if key.startswith("log/"):
         return gone(after) and _log_item(key, before) != _log_item(key, after)
-    known, now = objects.Task(), _as_its_host_sees(after)
+    known = objects.Task()
+    now = _as_its_host_sees(after)
     known.CopyFrom(_as_its_host_sees(before))
     known.status.CopyFrom(now.status)
     known.meta.CopyFrom(now.meta)
@@ -369,14 +384,15 @@ def _has_vote(node: objects.Node | None) -> bool:
 
 
 def _node_items(store: Store) -> list[HostItem]:
-    by_default, stretched = partial_by_default(store), is_any_stretched(store)
+    by_default = partial_by_default(store)
+    stretched = is_any_stretched(store)
     return [_node_item(node, by_default, stretched) for node in store.table(objects.Node)]
 
 
 def _node_item(node: objects.Node, partial_default: bool | None, stretched: bool) -> HostItem:
     """Returns a node's identity and addresses, without its state, which changes often and which hosts do not need."""
-    told = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
-    labels = {name: node.meta.labels[name] for name in told if name in node.meta.labels}
+    shared_labels = (ZONE_LABEL, INGRESS_LABEL, ENDPOINTS_LABEL, IMAGES_LABEL)
+    labels = {name: node.meta.labels[name] for name in shared_labels if name in node.meta.labels}
     metrics_port = node.description.metrics_port if node.description.HasField("metrics_port") else None
     return HostItem(
         key=f"node/{node.meta.id}",
@@ -414,7 +430,8 @@ def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
 
 def _node_endpoint_inputs(node: objects.Node) -> tuple[object, ...]:
     """Returns the node fields that its endpoints depend on: its state, and what determines weights and zones."""
-    labels, architecture = dict(node.meta.labels), node.description.architecture
+    labels = dict(node.meta.labels)
+    architecture = node.description.architecture
     return (node.state, is_unreachable(node), node.role, node.meta.name, labels, architecture)
 
 
@@ -460,8 +477,11 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
     if not resumable(task):
         return task
     kept = deepcopy(task)
-    kept.desired, kept.desired_message = objects.DESIRED_STATE_RUNNING, ""
-    kept.status.state, kept.status.ready, kept.status.message = objects.TASK_STATE_RUNNING, task.absence.was_ready, ""
+    kept.desired = objects.DESIRED_STATE_RUNNING
+    kept.desired_message = ""
+    kept.status.state = objects.TASK_STATE_RUNNING
+    kept.status.ready = task.absence.was_ready
+    kept.status.message = ""
     if task.absence.reported.state:
         kept.status.CopyFrom(task.absence.reported)
     return kept
@@ -470,10 +490,14 @@ def _as_its_host_sees(task: objects.Task) -> objects.Task:
 def _sought_item(volume: objects.Volume | None) -> HostItem | None:
     """Returns the item that makes every host search for a volume's data and keep whatever could be them. If the
     volume only has unused data, hosts keep them without searching."""
-    if volume is None or not (volume.HasField("search") or any(each.kind == UNUSED_DATA for each in volume.problems)):
+    if volume is None or not (
+        volume.HasField("search") or any(problem.kind == UNUSED_DATA for problem in volume.problems)
+    ):
         return None
     item = HostItem(key=f"sought/{volume.meta.id}")
-    item.volume.meta.id, item.volume.meta.name, item.volume.app = volume.meta.id, volume.meta.name, volume.app
+    item.volume.meta.id = volume.meta.id
+    item.volume.meta.name = volume.meta.name
+    item.volume.app = volume.app
     if volume.HasField("search"):
         item.volume.search.since_unix_ms = volume.search.since_unix_ms
     return item
@@ -483,5 +507,5 @@ def _volume_items(volume: objects.Volume | None) -> list[OwnItem]:
     """Returns the volume's items for its host and for each host that has a copy."""
     if volume is None:
         return []
-    keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{each.id}": each.node_id for each in volume.copies}}
+    keys = {f"volume/{volume.meta.id}": volume.node_id, **{f"copy/{copy.id}": copy.node_id for copy in volume.copies}}
     return [(key, volume, node_id) for key, node_id in keys.items() if node_id]

@@ -62,7 +62,9 @@ class Distribution:
         self._store = store
         self._states = HostStates(store, open_variables)
         self.confirmations = Confirmations(self.revision)
-        self._parts, self._scopes, self._channels = Parts(), Scopes(), channels.Channels()
+        self._parts = Parts()
+        self._scopes = Scopes()
+        self._channels = channels.Channels()
         self._networks: dict[str, Counter[str]] = {}  # service id -> of its endpoints
         self._tasks: dict[str, dict[str, str]] = {}  # node id -> task id -> service id
         self._ready: set[str] = set()  # ids of tasks
@@ -89,11 +91,12 @@ class Distribution:
             if host_is_up(node):
                 self.confirmations.set_up(node_id)
         for service_id in self._networks:
-            self._scopes.set_offer(service_id, self._offered(service_id))
+            self._scopes.set_offer(service_id, self._offered_channels(service_id))
 
     def complete_state(self, node_id: str, digests: Mapping[str, int]) -> bytes:
         """Returns a complete `HostState`, without the parts that `digests` shows the host already has."""
-        parts, left = self._parts, dict(digests)
+        parts = self._parts
+        left = dict(digests)
         state = HostState(complete=True, resumed=bool(left), revision=self.revision, names_logs=True)
         state.put.extend(self._states.own_items(node_id))
         wanted = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
@@ -104,7 +107,11 @@ class Distribution:
     def withdrawals(self, node_id: str) -> dict[str, int]:
         """Returns the settled revision of each service that has a task without a ready endpoint on the host."""
         tasks = self._tasks.get(node_id, {})
-        return {tasks[each]: self.confirmations.settled(tasks[each]) for each in tasks if each not in self._ready}
+        return {
+            tasks[task_id]: self.confirmations.settled(tasks[task_id])
+            for task_id in tasks
+            if task_id not in self._ready
+        }
 
     def advance(self, batch: ChangeBatch) -> list[Delivery]:
         """Applies a batch and returns the deliveries, which must be queued in order."""
@@ -116,7 +123,7 @@ class Distribution:
         endpoints, common = _split(deltas)
         self._send_common(common, deltas.before)
         for service_id in sorted(touched | self._send_endpoints(endpoints, deltas.before)):
-            gained, lost = self._scopes.offer(service_id, self._offered(service_id))
+            gained, lost = self._scopes.offer(service_id, self._offered_channels(service_id))
             self._rescope([service_id], gained, gain=True)
             self._rescope([service_id], lost, gain=False)
         self._resubscribe(self._send_own(deltas) | self._reasons_touched(touched, common))
@@ -133,7 +140,8 @@ class Distribution:
         return touched
 
     def _follow_all(self) -> set[str]:
-        before, self._channels = self._channels.known_ids(), channels.Channels()
+        before = self._channels.known_ids()
+        self._channels = channels.Channels()
         for service in self._store.table(objects.Service):
             self._channels.set_service(service.meta.id, service)
         for policy in self._store.table(objects.Policy):
@@ -168,7 +176,7 @@ class Distribution:
         kinds = set(map(kind_of, items))
         pressing = not kinds <= DEFERRED_KINDS
         clusters = self._store.table(objects.Cluster)
-        confirm = pressing or ("node" in kinds and any(len(each.encryption.receiving) > 1 for each in clusters))
+        confirm = pressing or ("node" in kinds and any(len(cluster.encryption.receiving) > 1 for cluster in clusters))
         self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if pressing else Pace.DEFERRED, confirm))
         if confirm:
             self.confirmations.expect([COMMON], self._tasks)
@@ -224,7 +232,7 @@ class Distribution:
         else:
             self._ready.discard(endpoint.task_id)
 
-    def _offered(self, service_id: str) -> frozenset[Channel]:
+    def _offered_channels(self, service_id: str) -> frozenset[Channel]:
         """Returns the channels that a service is offered on: none if it has no endpoints."""
         networks = self._networks.get(service_id)
         return self._channels.offered(service_id, networks) if networks else frozenset()
@@ -239,14 +247,22 @@ class Distribution:
         return reasons
 
     def _reasons_touched(self, service_ids: set[str], common: Iterable[str]) -> set[tuple[str, str]]:
-        reasons = {(each, reason) for each in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(each))}
-        for node_id in {each for one in service_ids for each in self._scopes.hosts_on(channels.service_channel(one))}:
-            reasons.update((node_id, each) for each, of in self._tasks.get(node_id, {}).items() if of in service_ids)
+        reasons = {
+            (node_id, reason) for node_id in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(node_id))
+        }
+        for node_id in {
+            node_id
+            for changed_id in service_ids
+            for node_id in self._scopes.hosts_on(channels.service_channel(changed_id))
+        }:
+            reasons.update(
+                (node_id, task_id) for task_id, of in self._tasks.get(node_id, {}).items() if of in service_ids
+            )
         return reasons
 
     def _resubscribe(self, reasons: Iterable[tuple[str, str]]) -> None:
         """Updates subscriptions, additions first, so that replacing one task by another changes nothing."""
-        wanted = {reason: self._subscribed(*reason) for reason in sorted(reasons)}
+        wanted = {reason: self._subscribed_channels(*reason) for reason in sorted(reasons)}
         for (node_id, reason), subscribed in sorted(wanted.items(), key=lambda pair: not pair[1]):
             gained, lost = self._scopes.subscribe(node_id, reason, subscribed)
             self._rescope(sorted(gained), [node_id], gain=True)
@@ -261,7 +277,7 @@ class Distribution:
             else:
                 self._tasks.get(node_id, {}).pop(reason, None)
 
-    def _subscribed(self, node_id: str, reason: str) -> frozenset[Channel]:
+    def _subscribed_channels(self, node_id: str, reason: str) -> frozenset[Channel]:
         node = self._states.common_item(f"node/{node_id}")
         if node is None:
             return frozenset()

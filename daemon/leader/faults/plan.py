@@ -28,7 +28,7 @@ Reported = tuple[str, ReportedFault]  # with the id of the node that reports it;
 def find_subject(store: Store, subject_id: str) -> Any | None:
     """Returns the object of any kind that has this id, unless only admins may know of it."""
     found = (store.get(kind.message, subject_id) for kind in KINDS if kind.owner is not Owner.ADMINS)
-    return next((each for each in found if each is not None), None)
+    return next((subject for subject in found if subject is not None), None)
 
 
 def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, PlannerFault]:
@@ -76,7 +76,8 @@ def plan_faults(draft: Draft, wanted: Mapping[str, PlannerFault], *, complete: b
     """Makes the store hold the `wanted` faults. It removes others only if every planner has reported (`complete`)."""
     stored = draft.store.table(PlannerFault).by_id()
     for fault_id in sorted(wanted.keys() | stored.keys()):
-        before, after = stored.get(fault_id), wanted.get(fault_id)
+        before = stored.get(fault_id)
+        after = wanted.get(fault_id)
         if draft.change_count >= CHANGES_MAX:
             break
         if before is None:

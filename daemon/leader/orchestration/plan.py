@@ -57,32 +57,35 @@ def plan(
     boundary: FaultBoundary = NO_BOUNDARY,
 ) -> PassResult:
     """Plans the whole store, unless a scope is given. Each object's step runs in `Draft.isolate`."""
-    store, draft.boundary = draft.store, boundary
+    store = draft.store
+    draft.boundary = boundary
     scope = Scope.everything(store) if scope is None else scope
     nodes = store.table(objects.Node).by_id()
     settle_host_pools(draft, nodes, scope.nodes)
     planned = _plan_services(draft, nodes, scope)
-    apps, files = set(scope.apps), set(scope.files)
-    for service_id, service in draft.changed(objects.Service).items() if scope.last else ():
-        stored = store.get(objects.Service, service_id)
-        if stored is not None and stored != service:  # it was deleted or rolled back, or its rollout has ended
-            apps.add((stored.meta.tenant, stored.app))
-            files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
+    apps = set(scope.apps)
+    files = set(scope.files)
+    if scope.last:
+        for service_id, service in draft.changed(objects.Service).items():
+            stored = store.get(objects.Service, service_id)
+            if stored is not None and stored != service:  # it was deleted or rolled back, or its rollout has ended
+                apps.add((stored.meta.tenant, stored.app))
+                files.update(files_of(stored) if len(store.table(objects.TaskFile)) else ())
     waiting = Scope(volumes=VolumePlacement(draft, nodes).plan(scope.volumes))
     if scope.last:
         stop_tied_tasks(draft, nodes)
         stop_overdue_tasks(draft, nodes)
         remove_volumes(draft)
     waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
-    deleted = (store.get(Release, key) for key, each in draft.changed(Release).items() if each is None)
+    deleted = (store.get(Release, key) for key, release in draft.changed(Release).items() if release is None)
     files.update(*map(files_of_release, filter(None, deleted)))
     waiting.files = remove_unused_files(draft, files)
     unplaced = False
     if scope.last:
         unplaced = place_pending(draft, nodes)
         place_floating_addresses(draft, nodes)
-    wakes = [draft.wake_at_unix_ms, *(each.wake_at_unix_ms for each in planned.values())]
-    wake_at_unix_ms = min((each for each in wakes if each is not None), default=None)
+    wakes = [draft.wake_at_unix_ms, *(result.wake_at_unix_ms for result in planned.values())]
+    wake_at_unix_ms = min((wake_unix_ms for wake_unix_ms in wakes if wake_unix_ms is not None), default=None)
     return PassResult(wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
 
 
@@ -100,7 +103,7 @@ def _absent_of(task: objects.Task) -> tuple[str, ...]:
 
 def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope) -> dict[str, PendingWork]:
     planned = {}
-    for service_id in sorted(scope.services, key=lambda each: _planning_order(draft.store, each)):
+    for service_id in sorted(scope.services, key=lambda service_id: _planning_order(draft.store, service_id)):
         if draft.full:
             break
         pending_work = draft.isolate(

@@ -33,9 +33,10 @@ class Sweep:
     def step(self, now_unix_ms: int) -> list[str]:
         """Plans the next slice. If that would change objects, queues the slice and returns their names."""
         if self._next is None:
-            self._slices = self._sliced()
+            self._slices = self._scope_slices()
             self._next = next(self._slices)
-        scope, self._next = self._next, next(self._slices, None)
+        scope = self._next
+        self._next = next(self._slices, None)
         due = self._work_queue.due(now_unix_ms)
         scope.services = {key: slots for key, slots in scope.services.items() if key not in due.services}
         scope.nodes -= due.nodes
@@ -52,30 +53,35 @@ class Sweep:
             self._work_queue.add(scope)
         return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]
 
-    def _sliced(self) -> Iterator[Scope]:
-        scope, weight = Scope(last=False), 0
+    def _scope_slices(self) -> Iterator[Scope]:
+        scope = Scope(last=False)
+        weight = 0
         for part, part_weight in self._parts():
             if weight and weight + part_weight > WEIGHT_MAX:
                 yield scope
-                scope, weight = Scope(last=False), 0
+                scope = Scope(last=False)
+                weight = 0
             scope.add(part)
             weight += part_weight
         yield scope
 
     def _parts(self) -> Iterator[tuple[Scope, int]]:
-        store, everything = self._store, Scope.everything(self._store)
+        store = self._store
+        everything = Scope.everything(self._store)
         for service_id in everything.services:
-            weight, service = weight_of(store, service_id, None), store.get(objects.Service, service_id)
+            weight = weight_of(store, service_id, None)
+            service = store.get(objects.Service, service_id)
             if weight <= WEIGHT_MAX or service is None or not has_separate_slots(service):
                 yield Scope({service_id: None}), weight
                 continue
-            slots, count = sorted(self._slots(service)), WEIGHT_MAX // SLOT_WEIGHT
+            slots = sorted(self._slots(service))
+            count = WEIGHT_MAX // SLOT_WEIGHT
             for first in range(0, len(slots), count):
                 yield Scope({service_id: set(slots[first : first + count])}), WEIGHT_MAX
-        yield from ((Scope(nodes={each}), 1) for each in sorted(everything.nodes))
-        yield from ((Scope(volumes={each}), 2) for each in sorted(everything.volumes))
-        yield from ((Scope(apps={each}), 5) for each in sorted(everything.apps))
-        yield from ((Scope(files={each}), 1) for each in sorted(everything.files))
+        yield from ((Scope(nodes={node_id}), 1) for node_id in sorted(everything.nodes))
+        yield from ((Scope(volumes={volume_id}), 2) for volume_id in sorted(everything.volumes))
+        yield from ((Scope(apps={app}), 5) for app in sorted(everything.apps))
+        yield from ((Scope(files={file_id}), 1) for file_id in sorted(everything.files))
 
     def _slots(self, service: objects.Service) -> set[int]:
         """Returns all slots that have a task or may need one."""

@@ -69,7 +69,7 @@ class WorkQueue:
         while self._timers and self.pending_work_of(self._timers[0][1]).wake_at_unix_ms != self._timers[0][0]:
             heapq.heappop(self._timers)
         wakes = (self._timers[0][0] if self._timers else None, self._last_wake_at_unix_ms)
-        return min((each for each in wakes if each is not None), default=None)
+        return min((wake_unix_ms for wake_unix_ms in wakes if wake_unix_ms is not None), default=None)
 
     def pending_work_of(self, service_id: str) -> PendingWork:
         return self._pending_work.get(service_id, _STEADY)
@@ -95,7 +95,8 @@ class WorkQueue:
             self._round.extend(sorted(due.services, key=self._urgency))
             self._round_unix_ms = now_unix_ms
         self._open = scope = Scope(nodes=due.nodes)
-        due.nodes, weight = set(), 0
+        due.nodes = set()
+        weight = 0
         while self._round and weight < self._slice_weight_max:
             service_id = self._round.popleft()
             if service_id in due.services:
@@ -114,7 +115,8 @@ class WorkQueue:
 
     def committed(self, planned: PassResult) -> None:
         """Records that the changes of the last `plan` were committed."""
-        scope, self._open = self._open, None
+        scope = self._open
+        self._open = None
         assert scope is not None
         for service_id, pending_work in planned.planned.items():
             del scope.services[service_id]
@@ -122,7 +124,8 @@ class WorkQueue:
         if planned.more:
             self._put_back(scope)
         elif scope.last:
-            self._waiting, self._last_wake_at_unix_ms = planned.waiting, planned.last_wake_at_unix_ms
+            self._waiting = planned.waiting
+            self._last_wake_at_unix_ms = planned.last_wake_at_unix_ms
             self.boundary.end_round()
 
     def _urgency(self, service_id: str) -> tuple[int, bool]:
@@ -141,7 +144,7 @@ class WorkQueue:
         if pending_work.wake_at_unix_ms is not None and pending_work.wake_at_unix_ms != before.wake_at_unix_ms:
             heapq.heappush(self._timers, (pending_work.wake_at_unix_ms, service_id))
             if len(self._timers) > 2 * len(self._pending_work) + 100:
-                wakes = ((each.wake_at_unix_ms, key) for key, each in self._pending_work.items())
+                wakes = ((result.wake_at_unix_ms, key) for key, result in self._pending_work.items())
                 self._timers = sorted((at, key) for at, key in wakes if at is not None)
         if (app := self._apps.pop(service_id, None)) is not None:
             self._dependent_by_app[app].remove(service_id)
@@ -157,7 +160,8 @@ class WorkQueue:
         if self._open is not None:
             self._put_back(self._open)
             self._open = None
-        went_back, self._now_unix_ms = now_unix_ms < self._now_unix_ms, now_unix_ms
+        went_back = now_unix_ms < self._now_unix_ms
+        self._now_unix_ms = now_unix_ms
         if went_back or not all(map(self._follows, KINDS)):
             self._followed = {kind: (self.store.table(kind), self.store.table(kind).follow()) for kind in KINDS}
             self._due.add(Scope.everything(self.store))
@@ -179,7 +183,7 @@ class WorkQueue:
 
     def _versions(self, kind: type[M]) -> Iterator[M]:
         """Yields the old and the new version of each changed object."""
-        return (each for pair in self._changes(kind) for each in pair if each is not None)
+        return (version for pair in self._changes(kind) for version in pair if version is not None)
 
     def _wake(self, service_ids: Iterable[str]) -> None:
         for service_id in service_ids:
@@ -208,28 +212,33 @@ class WorkQueue:
             yield app
 
     def _touch_by_parts(self) -> None:
-        due, store = self._due, self.store
+        due = self._due
+        store = self.store
         due.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))
         due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
         for file in self._versions(TaskFile):
-            due.files.update(each.meta.id for each in versions_of(store, file.meta.tenant, file.kind, file.meta.name))
+            due.files.update(
+                version.meta.id for version in versions_of(store, file.meta.tenant, file.kind, file.meta.name)
+            )
         has_files = len(store.table(TaskFile))
         for release in self._versions(Release):
             due.files.update(files_of_release(release) if has_files else ())
         for volume in self._versions(Volume):
             due.volumes.add(volume.meta.id)
-            self._wake(each.service_id for each in store.table(Task).grouped(_absent_from, volume.node_id))
+            self._wake(task.service_id for task in store.table(Task).grouped(_absent_from, volume.node_id))
 
     def _touch_by_nodes(self) -> bool:
-        due, store = self._due, self.store
+        due = self._due
+        store = self.store
         ordinals = dict.fromkeys((node.network.ordinal, node.meta.id) for node in self._versions(Node))
         for _, node_id in ordinals:
             due.nodes.add(node_id)
-            due.volumes.update(each.meta.id for each in store.table(Volume).grouped(_hosts_of, node_id))
+            due.volumes.update(volume.meta.id for volume in store.table(Volume).grouped(_hosts_of, node_id))
             for task in store.table(Task).by("node", node_id):
                 due.add_service(task.service_id, (task.slot,))
-        for service in store.table(Service).where(_follows_hosts) if ordinals else ():
-            due.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
+        if ordinals:
+            for service in store.table(Service).where(_follows_hosts):
+                due.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
         return bool(ordinals)
 
     def _touch_by_tenants(self) -> bool:

@@ -8,7 +8,7 @@ from copy import deepcopy
 from functools import partial
 
 from daemon.leader.reports.address import note_address
-from daemon.leader.reports.conditions import merged
+from daemon.leader.reports.conditions import merge_conditions
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.leader.reports.trash import merge_replaced, merge_trash
 from daemon.leader.reports.volumes import merge_find, merge_report
@@ -26,7 +26,8 @@ from spec.volumes.trash import is_in_default_pool
 
 logger = logging.getLogger(__name__)
 
-KEYS_MAX, KEY_BYTES = 2, 32
+KEYS_MAX = 2
+KEY_BYTES = 32
 PROBLEM_CHARACTERS_MAX = 500
 NodeVolumeReport = tuple[str, VolumeReport | VolumeFind]  # with the id of the reporting node
 
@@ -40,7 +41,7 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     held: dict[str, Iterable[str]] = {}  # digests of images, by node id
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
-    told: dict[str, list[NodeVolumeReport]] = {}  # by volume
+    by_volume: dict[str, list[NodeVolumeReport]] = {}  # by volume
     of_trash: list[tuple[str, TrashReport]] = []
     for node_id, report in reports:
         if report.HasField("trash"):
@@ -61,16 +62,16 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
-        said: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
-        said += _assumed_finds(store, node_id, report)
-        for each in said:
-            told.setdefault(each.volume_id, []).append((node_id, each))
+        volume_reports: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
+        volume_reports += _assumed_finds(store, node_id, report)
+        for volume_report in volume_reports:
+            by_volume.setdefault(volume_report.volume_id, []).append((node_id, volume_report))
     for volume_id, node_id in sorted(discarded):
         volume = store.get(objects.Volume, volume_id)
         if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
             draft.delete(volume)
             volumes.pop(volume_id, None)
-            told.pop(volume_id, None)
+            by_volume.pop(volume_id, None)
     for node in nodes.values():
         draft.update(node)
         if node.disk_setback != (store.get(objects.Node, node.meta.id) or node).disk_setback:
@@ -78,37 +79,42 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
                 note_setback(volumes.setdefault(held_volume.meta.id, deepcopy(held_volume)), node.disk_setback)
     for stored in (
         *_with_holders(store, held),
-        *(volume for volume_id, volume in volumes.items() if volume_id not in told),
+        *(volume for volume_id, volume in volumes.items() if volume_id not in by_volume),
     ):
         draft.update(stored)
     return (
-        _note_volumes(draft, told, volumes) and all(merge_trash(draft, *each) for each in of_trash) and not tasks.full
+        _note_volumes(draft, by_volume, volumes)
+        and all(merge_trash(draft, *report) for report in of_trash)
+        and not tasks.full
     )
 
 
 def _assumed_finds(store: Store, node_id: str, report: HostReport) -> Iterator[VolumeFind]:
     """Yields search results for an older build that cannot search for volumes, assuming that the store is right."""
-    for volume in store.table(objects.Volume) if report.address and report.feature_level < DATA_LEVEL else ():
-        if volume.HasField("search"):
-            find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
-            if volume.node_id == node_id and has_held_data(volume):
-                find.kind, find.pool, find.claim = VolumeFind.KIND_DATA, volume.pool, volume.claim.number
-            yield find
+    if report.address and report.feature_level < DATA_LEVEL:
+        for volume in store.table(objects.Volume):
+            if volume.HasField("search"):
+                find = VolumeFind(volume_id=volume.meta.id, since_unix_ms=volume.search.since_unix_ms)
+                if volume.node_id == node_id and has_held_data(volume):
+                    find.kind = VolumeFind.KIND_DATA
+                    find.pool = volume.pool
+                    find.claim = volume.claim.number
+                yield find
 
 
 def _note_volumes(draft: Draft, reports: dict[str, list[NodeVolumeReport]], changed: dict[str, objects.Volume]) -> bool:
     """Applies volume reports, and returns False if not all fit. `changed` holds volumes that were already edited."""
-    for volume_id, told in reports.items():
+    for volume_id, reported in reports.items():
         if (stored := draft.store.get(objects.Volume, volume_id)) is None:
             continue
         if draft.size_bytes >= PLAN_BYTES_MAX:
             return False
         volume = objects.Volume()
         volume.CopyFrom(changed.get(volume_id, stored))
-        for node_id, find in told:
+        for node_id, find in reported:
             if isinstance(find, VolumeFind):
                 merge_find(volume, node_id, find)
-        own = [(node_id, report) for node_id, report in told if isinstance(report, VolumeReport)]
+        own = [(node_id, report) for node_id, report in reported if isinstance(report, VolumeReport)]
         if any(merge_report(volume, node_id, report, draft.now_unix_ms) for node_id, report in own):
             draft.delete(stored)
             continue
@@ -148,8 +154,8 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
 
 
 def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_unix_ms: int) -> None:
-    down = {each.meta.id for each in store.table(objects.Node).where(_is_down)} if report.conditions else set()
-    conditions = merged(node.conditions, report.conditions, down, now_unix_ms)
+    down = {other.meta.id for other in store.table(objects.Node).where(_is_down)} if report.conditions else set()
+    conditions = merge_conditions(node.conditions, report.conditions, down, now_unix_ms)
     del node.conditions[:]
     node.conditions.extend(conditions)
 

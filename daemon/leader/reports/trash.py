@@ -11,7 +11,7 @@ from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive
 from daemon.state.tenants import host_refusal
-from daemon.state.trash import edited, end_entry, entries_with_id, has_trash, new_record, put_in_trash
+from daemon.state.trash import editable_entry, end_entry, entries_with_id, has_trash, new_record, put_in_trash
 from proto.objects_pb2 import Meta, Mount, Node, Service, Task, Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.storage_pb2 import FoundVolume, Trashed, TrashReport, VolumeReport
@@ -59,20 +59,20 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
     """Takes over, in place, the list of earlier contents that the holder of the volume's claim has reported."""
     if not report.HasField("replaced") or (volume.node_id, volume.claim.number) != (node_id, report.claim):
         return
-    known = {each.id: deepcopy(each) for each in volume.replaced.entries}
+    known = {entry.id: deepcopy(entry) for entry in volume.replaced.entries}
     volume.ClearField("replaced")
-    for told in report.replaced.entries[:REPLACED_MAX]:
-        if _ID.fullmatch(told.id):
-            volume.replaced.entries.append(known.get(told.id) or _inner_record(draft, volume, told))
+    for reported in report.replaced.entries[:REPLACED_MAX]:
+        if _ID.fullmatch(reported.id):
+            volume.replaced.entries.append(known.get(reported.id) or _inner_record(draft, volume, reported))
 
 
-def _inner_record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
+def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
     """Keeps the time of an entry that another copy of the same image has too, and its secrets if the owner is known."""
-    twins = [each for each in entries_with_id(draft.store, told.id) if not each.is_going]
+    twins = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_being_deleted]
     for twin in twins:
         if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
             return twin.record
-    record = _record(draft, volume, told)
+    record = _record(draft, volume, reported)
     if twins and volume.trash.foreign:
         record.since_unix_ms = twins[0].since_unix_ms
     return record
@@ -80,7 +80,7 @@ def _inner_record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
 
 def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
     """Starts the entry's time, now that its host is up and has the data, and gives up its copies."""
-    if (entry := edited(draft, stored)) is None:
+    if (entry := editable_entry(draft, stored)) is None:
         return
     volume = entry.volume
     entry.record.size_bytes = size_bytes
@@ -90,11 +90,11 @@ def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
         volume.storage.copies = volume.storage.interval_ms = volume.storage.lease_ms = 0
 
 
-def _record(draft: Draft, volume: Volume, told: Trashed) -> Trashed:
-    record = new_record(draft, volume, told.cause, told.id if _ID.fullmatch(told.id) else "")
-    record.path = told.path[:PATH_CHARACTERS_MAX]
-    if told.HasField("size_bytes"):
-        record.size_bytes = told.size_bytes
+def _record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
+    record = new_record(draft, volume, reported.cause, reported.id if _ID.fullmatch(reported.id) else "")
+    record.path = reported.path[:PATH_CHARACTERS_MAX]
+    if reported.HasField("size_bytes"):
+        record.size_bytes = reported.size_bytes
     return record
 
 
@@ -129,10 +129,12 @@ def _add_entry(draft: Draft, node_id: str, found: FoundVolume) -> None:
         volume.storage.pool = found.pool
     if found.claim or volume.HasField("storage"):
         volume.claim.number = found.claim + 1
-        volume.pool, volume.size_bytes, volume.created = found.pool, found.storage.size_bytes, True
+        volume.pool = found.pool
+        volume.size_bytes = found.storage.size_bytes
+        volume.created = True
     volume.snapshots.extend(found.snapshots)
-    for each in found.replaced.entries:
-        volume.replaced.entries.append(each)
+    for entry in found.replaced.entries:
+        volume.replaced.entries.append(entry)
     record = _record(draft, volume, found.trash)
     if entries_with_id(draft.store, record.id):
         record.id = removal_id(found.id)
@@ -153,14 +155,15 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
         return
     if task is None:
         key = found.id.rpartition("-")[2]
-        alike = [each for each in of_app(draft, DEFAULT_TENANT, volume.app) if each.anonymous.key == key]
+        alike = [other for other in of_app(draft, DEFAULT_TENANT, volume.app) if other.anonymous.key == key]
         volume.meta.name = alike[0].meta.name if len(alike) == 1 else "anonymous"
         _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
         return
-    owner, spec = volume.anonymous, spec_of(task)
+    owner = volume.anonymous
+    spec = spec_of(task)
     owner.service, owner.slot, owner.key = task.service, task.slot, found.id.rpartition("-")[2]
     mount = next(
-        (each for each in spec.container.mounts if target_key(normal_target(each.target)) == owner.key), Mount()
+        (mount for mount in spec.container.mounts if target_key(normal_target(mount.target)) == owner.key), Mount()
     )
     owner.target = (found.target or mount.target)[:PATH_CHARACTERS_MAX]
     if owner.key == target_key(LAYER_TARGET):

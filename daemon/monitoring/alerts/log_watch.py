@@ -28,7 +28,8 @@ from spec.formatting import advice_in, duration_text, names_text
 logger = logging.getLogger(__name__)
 
 PAUSE_S = 1.0  # between reads of a log that has nothing more, or is not there yet
-FULL_READ_BYTES_MIN, FULL_READ_LINES_MIN = 64 << 10, 2_000  # after such a read there is more
+FULL_READ_BYTES_MIN = 64 << 10  # after a read of this size there is more
+FULL_READ_LINES_MIN = 2_000  # likewise
 SHARE_MAX = 0.1  # of a core, for the logs of one tenant
 MATCH_HOLD_S_MIN = 20.0  # longer than from one sample to the next
 
@@ -62,7 +63,7 @@ class _Matches:
 
 
 @dataclass
-class _Watched:
+class _WatchedService:
     """Holds the matches and log followers of one service, for one version of its rules."""
 
     matches: list[_Matches]
@@ -73,8 +74,9 @@ class _Watched:
 class LogWatch:
     def __init__(self, view: HostView, runtime: Runtime) -> None:
         self.boundary = FaultBoundary("log alerts")  # by the id of a service for its rules, and of a task for its log
-        self._view, self._runtime = view, runtime
-        self._services: dict[str, _Watched] = {}
+        self._view = view
+        self._runtime = runtime
+        self._services: dict[str, _WatchedService] = {}
         self._throttled_until_s: dict[str, float] = {}  # by tenant: when it may use the processor again
         self._changed = trio.Event()
 
@@ -96,25 +98,27 @@ class LogWatch:
         now_s = clock.monotonic_s()
         for service_id, watched in self._services.items():
             if now_s - watched.skipped_s < LOSS_REPORTED_S:
-                names = names_text([each.rule.name for each in watched.matches], "rules")
+                names = names_text([match.rule.name for match in watched.matches], "rules")
                 yield Symptom(
                     alert=LOGS_LOST,
                     subject_id=service_id,
                     reason=f"log lines were rotated away before they were matched against {names}",
                     advice="log less, or raise `max-size` or `max-file` under `logging.options`",
                 )
-            for each in (each for each in watched.matches if each.holds(now_s)):
-                rule, task = each.rule, each.task
-                often = f"{rule.count} log lines within {duration_text(int(each.within_s * 1000))} match"
-                words = often if rule.count > 1 else f"the log of {task.meta.name} matches"
-                yield Symptom(
-                    alert=rule.name,
-                    subject_id=service_id,
-                    task_id=task.meta.id,
-                    reason=f"{words} {rule.log_pattern[:200]}",
-                    advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
-                    log_lines=map(sanitize_log_line, each.lines),
-                )
+            for match in watched.matches:
+                if match.holds(now_s):
+                    rule = match.rule
+                    task = match.task
+                    often = f"{rule.count} log lines within {duration_text(int(match.within_s * 1000))} match"
+                    message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
+                    yield Symptom(
+                        alert=rule.name,
+                        subject_id=service_id,
+                        task_id=task.meta.id,
+                        reason=f"{message} {rule.log_pattern[:200]}",
+                        advice=advice_in(task.meta.tenant, f"see `fairway logs {task.app}/{task.service}`"),
+                        log_lines=map(sanitize_log_line, match.lines),
+                    )
 
     def _rules(self, service_id: str) -> list[AlertRule]:
         return [rule for rule in self._view.alert_rules(service_id) if rule.log_pattern]
@@ -122,7 +126,7 @@ class LogWatch:
     def _follow_view(self, nursery: trio.Nursery) -> None:
         tasks = {task.meta.id: task for task in self._view.tasks}
         for service_id, watched in list(self._services.items()):
-            if self._rules(service_id) != [each.rule for each in watched.matches]:
+            if self._rules(service_id) != [match.rule for match in watched.matches]:
                 for scope in self._services.pop(service_id).followers.values():
                     scope.cancel()
             for task_id in watched.followers.keys() - tasks.keys():  # the follower finishes the log
@@ -140,12 +144,12 @@ class LogWatch:
 
     def _watch(self, service_id: str, rules: Sequence[AlertRule]) -> None:
         matches = [_Matches(rule, LogPattern(rule.log_pattern), deque(maxlen=rule.count or 1)) for rule in rules]
-        self._services[service_id] = _Watched(matches)
+        self._services[service_id] = _WatchedService(matches)
 
-    async def _follow(self, task: Task, watched: _Watched, scope: trio.CancelScope) -> None:
+    async def _follow(self, task: Task, watched: _WatchedService, scope: trio.CancelScope) -> None:
         """Reads a task's log from the start of the longest rule window, so that a restarted daemon loses no match."""
         began_unix_ms = clock.unix_ms()
-        since_unix_ms = began_unix_ms - int(1000 * max(each.within_s for each in watched.matches))
+        since_unix_ms = began_unix_ms - int(1000 * max(match.within_s for match in watched.matches))
         with scope, self.boundary.containing(task.meta.id):
             while True:
                 is_known = task.meta.id in watched.followers
@@ -161,7 +165,7 @@ class LogWatch:
                     return
                 await trio.sleep(PAUSE_S)
 
-    async def _read(self, task: Task, watched: _Watched, since_unix_ms: int, began_unix_ms: int) -> None:
+    async def _read(self, task: Task, watched: _WatchedService, since_unix_ms: int, began_unix_ms: int) -> None:
         log = self._runtime.read_log(task.meta.id, follow=True, choice=LogChoice(since_unix_ms=since_unix_ms))
         lines: list[LogLine] = []
         gap_count = 0
@@ -169,10 +173,12 @@ class LogWatch:
             lines.append(line)
             if log.more_at_hand:
                 continue
-            found, took_s = await trio.to_thread.run_sync(_matching, watched.matches, lines)
-            now_s, now_unix_ms = clock.monotonic_s(), clock.unix_ms()
+            found, took_s = await trio.to_thread.run_sync(_match_lines, watched.matches, lines)
+            now_s = clock.monotonic_s()
+            now_unix_ms = clock.unix_ms()
             if log.gap_count > gap_count:
-                gap_count, watched.skipped_s = log.gap_count, now_s
+                gap_count = log.gap_count
+                watched.skipped_s = now_s
             for matches, hit in found:
                 # A new line is timed when it is read, so it still counts if reading lags behind writing.
                 unix_ms = hit.unix_ns // 1_000_000
@@ -181,14 +187,14 @@ class LogWatch:
             self._throttled_until_s[tenant] = (
                 max(self._throttled_until_s.get(tenant, now_s), now_s) + took_s / SHARE_MAX
             )
-            size_bytes = sum(len(each.text) for each in lines)
+            size_bytes = sum(len(line.text) for line in lines)
             is_behind = size_bytes >= FULL_READ_BYTES_MIN or len(lines) >= FULL_READ_LINES_MIN
             lines = []
             await trio.sleep(max(self._throttled_until_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
 
 
-def _matching(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
+def _match_lines(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
     """Returns the matching (rule, line) pairs and the CPU seconds that matching took."""
     began_s = clock.thread_cpu_s()
-    found = [(each, line) for each in rules for line in lines if each.pattern.matches(line.text)]
+    found = [(rule, line) for rule in rules for line in lines if rule.pattern.matches(line.text)]
     return found, clock.thread_cpu_s() - began_s

@@ -29,7 +29,7 @@ POLLS_UNTIL_FAILING = 5  # a busy server has a queue too, but it shrinks now and
 
 
 @dataclass(frozen=True)
-class _Trouble:
+class _PortProblem:
     waiting: int | None  # connections that the server has not accepted; None: nothing listens
     poll_count: int
 
@@ -38,8 +38,9 @@ class PortWatch:
     """Polls the listening sockets of this host's ready tasks."""
 
     def __init__(self, view: HostView, network: Network) -> None:
-        self._view, self._network = view, network
-        self._troubles: dict[tuple[str, int], _Trouble] = {}  # by task id and port
+        self._view = view
+        self._network = network
+        self._troubles: dict[tuple[str, int], _PortProblem] = {}  # by task id and port
         self._poll_count = 0
 
     async def run(self) -> None:
@@ -47,12 +48,12 @@ class PortWatch:
         while True:
             await ticker.sleep(POLL_INTERVAL_S)
             ready = [
-                each for each in self._view.tasks if each.status.ready and not spec_of(each).container.network_shared
+                task for task in self._view.tasks if task.status.ready and not spec_of(task).container.network_shared
             ]
             routed = _routed_ports(item.frontend for _, item in self._view.items_of("frontend")) if ready else {}
             watched = [(task, ports) for task in ready if (ports := _declared_ports(task, routed))]
             found = await trio.to_thread.run_sync(self._read, watched) if watched else {}
-            self._troubles = {key: _after(self._troubles.get(key), waiting) for key, waiting in found.items()}
+            self._troubles = {key: _next_problem(self._troubles.get(key), waiting) for key, waiting in found.items()}
             self._poll_count += 1
 
     def _read(self, watched: Sequence[tuple[objects.Task, set[int]]]) -> dict[tuple[str, int], int | None]:
@@ -65,7 +66,7 @@ class PortWatch:
         return found
 
     def symptoms(self) -> Iterator[Symptom]:
-        tasks = {each.meta.id: each for each in self._view.tasks if each.status.ready} if self._troubles else {}
+        tasks = {task.meta.id: task for task in self._view.tasks if task.status.ready} if self._troubles else {}
         for (task_id, port), trouble in self._troubles.items():
             if (task := tasks.get(task_id)) is None:
                 continue
@@ -75,9 +76,9 @@ class PortWatch:
                 yield Symptom(alert=PORT_FAILING, subject_id=task.service_id, near=True)
 
 
-def _after(before: _Trouble | None, waiting: int | None) -> _Trouble:
+def _next_problem(before: _PortProblem | None, waiting: int | None) -> _PortProblem:
     lasts = before is not None and (waiting or 0) >= (before.waiting or 0)
-    return _Trouble(waiting, before.poll_count + 1 if before is not None and lasts else 1)
+    return _PortProblem(waiting, before.poll_count + 1 if before is not None and lasts else 1)
 
 
 def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str, str], set[int]]:
@@ -85,7 +86,7 @@ def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str,
     found = defaultdict[tuple[str, str, str], set[int]](set)
     for front in frontends:
         for route in filter(forwards, front.http.routes):
-            weighted = [(each.service, each.port) for each in route.backends if each.weight]
+            weighted = [(backend.service, backend.port) for backend in route.backends if backend.weight]
             for service, port in weighted or [(front.service, route.port)]:
                 found[front.tenant, front.app, service].add(port)
     return found

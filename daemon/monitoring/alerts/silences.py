@@ -36,23 +36,25 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
     if request.alert:
         _check_name(seen, request.alert, silence)
         silence.alert = request.alert
-    if sum(each.meta.tenant == silence.meta.tenant for each in unfiltered(draft.store).table(Silence)) >= SILENCES_MAX:
+    if (
+        sum(other.meta.tenant == silence.meta.tenant for other in unfiltered(draft.store).table(Silence))
+        >= SILENCES_MAX
+    ):
         raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
-    silence.meta.id, silence.meta.format = draft.new_id(), 1
+    silence.meta.id = draft.new_id()
+    silence.meta.format = 1
     silence.meta.name = silence.meta.id[:8]
-    silence.ends_unix_ms, silence.comment, silence.created_by = (
-        draft.now_unix_ms + request.duration_ms,
-        request.comment,
-        actor,
-    )
-    count = sum(is_open(each) and matches(silence, each) for each in seen.table(Alert))
+    silence.ends_unix_ms = draft.now_unix_ms + request.duration_ms
+    silence.comment = request.comment
+    silence.created_by = actor
+    count = sum(is_open(alert) and matches(silence, alert) for alert in seen.table(Alert))
     draft.create(silence)
     return CreateSilenceReply(silence=silence, alert_count=count)
 
 
 def plan_end_silence(draft: Draft, text: str) -> Silence:
     """Deletes and returns the silence whose id starts with `text`. Raises Refused."""
-    found = [each for each in caller_view(draft.store).table(Silence) if _has_id(each, text)]
+    found = [silence for silence in caller_view(draft.store).table(Silence) if _has_id(silence, text)]
     if len(found) > 1:
         raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
     if not found:
@@ -68,13 +70,15 @@ def _has_id(stored: Any, text: str) -> bool:
 def _scope(store: Store, target: str) -> Silence:
     found = dict(_matching_scopes(store, target, short=False)) or dict(_matching_scopes(store, target, short=True))
     if not found:
-        known = (name_of(each) for kind in (objects.Node, objects.App, objects.Service) for each in store.table(kind))
+        known = (
+            name_of(subject) for kind in (objects.Node, objects.App, objects.Service) for subject in store.table(kind)
+        )
         rule = f"; for all alerts of this name, use --alert {target}" if target in DEFAULT_ALERTS else ""
         raise Refused(
             f"there is no alert, host, app, service or volume {target[:80]!r}{did_you_mean(target[:80], known)}{rule}",
             Kind.NOT_FOUND,
         )
-    if len({each.SerializeToString() for each in found.values()}) > 1:
+    if len({subject.SerializeToString() for subject in found.values()}) > 1:
         raise Refused(f"{target!r} may be {' or '.join(sorted(found)[:5])}; give the ID of one, or use --tenant")
     return next(iter(found.values()))
 
@@ -87,15 +91,16 @@ def _matching_scopes(store: Store, target: str, short: bool) -> Iterator[tuple[s
             if target in ((stored.meta.name,) if short else (stored.meta.id, name_of(stored))):
                 tenant = "" if kind is objects.Node else tenant_of(stored)
                 subject = "" if kind is objects.App else name_of(stored)
-                words = f"{kind_name_of(stored)} {name_of(stored)} ({stored.meta.id})"
-                yield words, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
-    for alert in store.table(Alert) if short else ():
-        if _has_id(alert, target) or (
-            target == alert.subject and alert.subject_kind in ("cluster", "maintenance", "account")
-        ):
-            name = "" if target == alert.subject else alert.meta.name
-            meta = objects.Meta(tenant=alert.meta.tenant)
-            yield f"alert {alert.meta.id}", Silence(meta=meta, app=alert.app, subject=alert.subject, alert=name)
+                description = f"{kind_name_of(stored)} {name_of(stored)} ({stored.meta.id})"
+                yield description, Silence(meta=objects.Meta(tenant=tenant), app=app_of(stored), subject=subject)
+    if short:
+        for alert in store.table(Alert):
+            if _has_id(alert, target) or (
+                target == alert.subject and alert.subject_kind in ("cluster", "maintenance", "account")
+            ):
+                name = "" if target == alert.subject else alert.meta.name
+                meta = objects.Meta(tenant=alert.meta.tenant)
+                yield f"alert {alert.meta.id}", Silence(meta=meta, app=alert.app, subject=alert.subject, alert=name)
 
 
 def _check_name(store: Store, name: str, silence: Silence) -> None:

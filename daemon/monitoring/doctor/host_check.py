@@ -88,16 +88,17 @@ class HostCheck:
         return HostFacts(**found)
 
     async def _facts_of_member(self, context: HostContext) -> dict[str, Any]:
-        network, now_s = context.network, clock.unix_s()
+        network = context.network
+        now_s = clock.unix_s()
         upstreams = network.upstream_servers()
         found: dict[str, Any] = {
             **alert_facts(context),
             "volumes": context.volumes(),
             "containerd_error": context.runtime.error,
             "drift": [
-                (now_s - at, words) for at, words in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
+                (now_s - at, message) for at, message in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
-            "path_problems": [each.message for each in self._failing_paths() if each.kind in FAILING_PATH_KINDS],
+            "path_problems": [path.message for path in self._failing_paths() if path.kind in FAILING_PATH_KINDS],
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             "quarantined_files": [
@@ -113,7 +114,7 @@ class HostCheck:
 
     def _ports_taken(self, network: Network) -> list[str]:
         listeners = self._system.listeners().describe(network.taken_ports())
-        return [f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in listeners]
+        return [f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in listeners]
 
     async def _ask_upstreams(self, upstreams: tuple[str, ...], found: dict[str, Any]) -> None:
         found["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
@@ -125,7 +126,8 @@ class HostCheck:
 def _site_findings(context: HostContext | None) -> Iterator[Finding]:
     if context is None or context.tunnel is None or context.config is None:
         return
-    config, peer_addresses = context.config, context.tunnel.peer_addresses
+    config = context.config
+    peer_addresses = context.tunnel.peer_addresses
     yield from configured_findings(
         config.host.public_address, peer_addresses.own or context.view.node(peer_addresses.node_id)
     )
@@ -138,7 +140,8 @@ def _site_findings(context: HostContext | None) -> Iterator[Finding]:
         if context.member is not None:
             listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
         sizes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in peer_addresses.nodes}
-        relay, problem = peer_addresses.nodes.get(peer_addresses.sites.relay_node_id), context.tunnel.problem
+        relay = peer_addresses.nodes.get(peer_addresses.sites.relay_node_id)
+        problem = context.tunnel.problem
         yield from site_findings(
             SiteFacts(own, peer_addresses.nodes, relay, sizes, problem, context.connected(), listening)
         )
@@ -152,7 +155,7 @@ def alert_facts(context: HostContext) -> dict[str, Any]:
         "backup_problem": context.backups.current_problem() if context.backups is not None else "",
         "network_error": context.network_agent.error,
         "loops_failing": _loops_failing(context.leadership),
-        "background_loops_failing": background_loops.failing(),
+        "background_loops_failing": background_loops.failing_loops(),
         **_consensus_facts(context),
     }
 
@@ -184,7 +187,10 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
     if leadership is None or leadership.current is None:
         return []
     failing = leadership.current.failing
-    return [(name, clock.unix_s() - each.since_unix_ms / 1000, each.error) for name, each in sorted(failing.items())]
+    return [
+        (name, clock.unix_s() - failure.since_unix_ms / 1000, failure.error)
+        for name, failure in sorted(failing.items())
+    ]
 
 
 async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
@@ -202,6 +208,7 @@ async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
 
     with trio.move_on_after(MEASURING_S_MAX):
         async with trio.open_nursery() as nursery:
-            for host in (each for each in desired.hosts if each.node_id in voters and each is not desired.local):
-                nursery.start_soon(measure, host.node_id, host.tunnel_address)
+            for host in desired.hosts:
+                if host.node_id in voters and host is not desired.local:
+                    nursery.start_soon(measure, host.node_id, host.tunnel_address)
     return found

@@ -22,12 +22,15 @@ from proto.rules.paths import SITE_PORT
 
 logger = logging.getLogger(__name__)
 
-UNDERLAY, OVERLAY, OVERLAY_MTU = UNDERLAY_PATH, "overlay path", "overlay MTU"
+UNDERLAY = UNDERLAY_PATH
+OVERLAY = "overlay path"
+OVERLAY_MTU = "overlay MTU"
 _PATHS = (UNDERLAY, OVERLAY, OVERLAY_MTU)
 ATTEMPTS_A_ROUND_MAX = 3
 IDLE_INTERVAL_FACTOR = 2
 # The leader discards paths to down hosts, so they are reported again: each second by one host, within these limits.
-REPEAT_SECONDS_MIN, REPEAT_SECONDS_MAX = 10.0, 300.0
+REPEAT_SECONDS_MIN = 10.0
+REPEAT_SECONDS_MAX = 300.0
 SOURCE = "probes"
 LOSSES = {UNDERLAY: "underlay loss", OVERLAY: "overlay loss"}
 _PROBLEMS = {
@@ -72,7 +75,7 @@ class Prober:
             if desired is not None:
                 await self._round(desired, round_index)
                 due_s = repeated_s + min(max(len(desired.hosts), REPEAT_SECONDS_MIN), REPEAT_SECONDS_MAX)
-                if trio.current_time() > due_s and any(each.failing or each.lossy for each in self._states.values()):
+                if trio.current_time() > due_s and any(state.failing or state.lossy for state in self._states.values()):
                     repeated_s = trio.current_time()
                     self._reports.repeat_conditions()
             # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
@@ -95,7 +98,7 @@ class Prober:
 
     def _condition_of(self, node_id: str) -> str:
         """Returns the kind of the simplest path's trouble. While the overlay works, lost probes show a closed port."""
-        underlay, overlay, large = (self._states.get((node_id, each), PathState()) for each in _PATHS)
+        underlay, overlay, large = (self._states.get((node_id, path), PathState()) for path in _PATHS)
         if node_id in self._answer_by_tcp:
             return CLOSED_PROBE_PORT if underlay.failing or overlay.failing else ""
         is_closed = underlay.failing and not overlay.lost_rounds
@@ -121,7 +124,8 @@ class Prober:
         self._reports.conditions(SOURCE, self.failing())
 
     def _forget_all_but(self, hosts: Iterable[Host]) -> None:
-        before, self._names = self._names, {host.node_id: host.name for host in hosts}
+        before = self._names
+        self._names = {host.node_id: host.name for host in hosts}
         self._answer_by_tcp &= self._names.keys()
         for node_id, path in [key for key in self._states if key[0] not in self._names]:
             del self._states[node_id, path]

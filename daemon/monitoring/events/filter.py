@@ -27,7 +27,7 @@ class EventFilter:
     until_unix_ms: int = 0
     warnings: bool = False
     notable: bool = False
-    words: tuple[str, ...] = ()  # case-folded
+    terms: tuple[str, ...] = ()  # case-folded
 
     def matches(self, event: Event) -> bool:
         return (
@@ -40,7 +40,7 @@ class EventFilter:
             and self.subject_id in ("", event.subject_id)
             and (event.warning or not self.warnings)
             and (not self.notable or is_notable(event))
-            and all(word in search_text(event) for word in self.words)
+            and all(word in search_text(event) for word in self.terms)
         )
 
 
@@ -79,9 +79,11 @@ def gaps(covered: Sequence[Span], until: int) -> list[Span]:
 
 def newest_overlap(some: Sequence[Span], others: Sequence[Span]) -> Span | None:
     """Returns the newest span common to both lists, which are sorted and merged."""
-    ours, theirs = list(some), list(others)
+    ours = list(some)
+    theirs = list(others)
     while ours and theirs:
-        after, until = max(ours[-1][0], theirs[-1][0]), min(ours[-1][1], theirs[-1][1])
+        after = max(ours[-1][0], theirs[-1][0])
+        until = min(ours[-1][1], theirs[-1][1])
         if after < until:
             return after, until
         (ours if ours[-1][0] == after else theirs).pop()

@@ -18,16 +18,18 @@ from proto.process.grpc_trio import call
 
 ASK_S_MAX = 5.0
 CATCH_UP_S = 8.0  # time for the other voters to catch up; what none has by then is lost
-RETRY_S_MIN, RETRY_S_MAX = 1.0, 600.0  # a voter that is down may be the only one that has them
+RETRY_S_MIN = 1.0  # a voter that is down may be the only one that has them
+RETRY_S_MAX = 600.0
 
 
 async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
     """Fetches missing events from the other voters until cancelled."""
     backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
     while True:
-        archive.gap_opened, done = trio.Event(), False
+        archive.gap_opened = trio.Event()
+        done = False
         with contextlib.suppress(Refused):
-            answered = [await _fill_from(voter, archive, node) for node in _others(voter)]
+            answered = [await _fill_from(voter, archive, node) for node in _other_voters(voter)]
             done = not await archive.gaps() or (all(answered) and backoff.delay >= CATCH_UP_S)
         if not archive.gap_opened.is_set():
             archive.backfill_tried.set()
@@ -37,10 +39,10 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
         await trio.sleep(0 if not archive.backfill_tried.is_set() else RETRY_S_MIN)
 
 
-def _others(voter: VoterContext) -> list[objects.Node]:
+def _other_voters(voter: VoterContext) -> list[objects.Node]:
     """Returns the other voters, the leader first."""
     status = voter.member.status()
-    nodes = (voter.store.get(objects.Node, each) for each in status.voters if each != voter.identity.node_id)
+    nodes = (voter.store.get(objects.Node, node_id) for node_id in status.voters if node_id != voter.identity.node_id)
     return sorted(
         filter(None, nodes), key=lambda node: (node.meta.id != status.leader_id, node.state != objects.NODE_STATE_READY)
     )
@@ -65,5 +67,5 @@ async def _fill_some(voter: VoterContext, archive: EventArchive, node: objects.N
     span = reply.covered.after, reply.covered.until
     if not any(after <= span[0] < span[1] <= until for after, until in gaps):
         return False
-    await archive.add(span, [((each.event.revision, each.position), each.event) for each in reply.events])
+    await archive.add(span, [((event.event.revision, event.position), event.event) for event in reply.events])
     return True

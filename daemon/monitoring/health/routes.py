@@ -17,26 +17,31 @@ from spec.http.routes import forwards
 def other_backends(service: objects.Service) -> list[str]:
     """Returns the names of the other services to which the service's routes send requests, or turn for logins."""
     routes = service.spec.http.routes
-    backends = {each.service for route in filter(forwards, routes) for each in route.backends if each.weight}
+    backends = {backend.service for route in filter(forwards, routes) for backend in route.backends if backend.weight}
     return sorted(backends.union(route.external_auth.service for route in routes) - {service.meta.name, ""})
 
 
 def backend_causes(service: objects.Service, context: HealthContext) -> list[Key]:
     found = filter(None, (context.sibling(service, name) for name in other_backends(service)))
-    return [(each.meta.id, name) for each in found for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+    return [(backend.meta.id, name) for backend in found for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
 
 
 def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
     """Yields the ids of the services that have a route without a valid certificate."""
-    for service in context.store.table(objects.Service).where(has_routes) if context.invalid_certificates else ():
-        if _invalid_hosts(service, context):
-            yield service.meta.id
+    if context.invalid_certificates:
+        for service in context.store.table(objects.Service).where(has_routes):
+            if _invalid_hosts(service, context):
+                yield service.meta.id
 
 
 def route_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
-    """A backend that is down has an alert of its own, so only one that wants no task is reported here."""
+    """Yields the problems of the backends of a service's routes.
+
+    A backend that is down has an alert of its own, so only one that wants no task is reported here.
+    """
     for name in other_backends(service):
-        backend, whole = context.sibling(service, name), f"{service.app}/{name}"
+        backend = context.sibling(service, name)
+        whole = f"{service.app}/{name}"
         if backend is not None and backend.stopped:
             advice = advice_on(service, f"run `fairway start {whole}`, or take it out of the route")
             yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is stopped", advice)

@@ -20,7 +20,7 @@ from daemon.monitoring.health.routes import backend_causes, route_problems
 from daemon.monitoring.health.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state import constraints
-from daemon.state.constraints import misfit
+from daemon.state.constraints import unfit_reason
 from daemon.state.dependencies import all_dependencies, waits_for
 from daemon.state.migrations import CANCELLED, is_cancelled, is_migration
 from daemon.state.primaries import primaries, why_without_primary
@@ -61,7 +61,10 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     found += route_problems(as_published(service), context) if health.wanted else ()
     found += _of_autoscaling(health)
     found += list(_reported_of_service(health, found, context))
-    yield from (replace(each, ignored=each.rule is None and each.name in service.spec.alerts.ignored) for each in found)
+    yield from (
+        replace(problem, ignored=problem.rule is None and problem.name in service.spec.alerts.ignored)
+        for problem in found
+    )
     if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
         yield from from_finding(names.ADDRESS_FAILING, service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
@@ -74,15 +77,18 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
 
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
     """Yields the health of each service in `depends_on` that exists and was not skipped by a rollback."""
-    found = (context.sibling(service, each.service) for each in all_dependencies(service))
-    return (_health_of(each, context) for each in found if each is not None and not each.skipped)
+    found = (context.sibling(service, dependency.service) for dependency in all_dependencies(service))
+    return (
+        _health_of(dependency, context) for dependency in found if dependency is not None and not dependency.skipped
+    )
 
 
 def _release_rollback(service: objects.Service, context: HealthContext) -> ServiceProblem | None:
     """Reports that the cluster took a release back, on one service of the app."""
     if (found := failed_and_taken_back(context.store, service.meta.tenant, service.app)) is None:
         return None
-    (failed, current), name = found, service.meta.name
+    (failed, current) = found
+    name = service.meta.name
     if current.actor or context.now_unix_ms - current.meta.created_unix_ms > ROLLED_BACK_MS_MAX:
         return None
     if name != min(set(failed.changed).intersection(current.services) or current.services):
@@ -93,7 +99,8 @@ def _release_rollback(service: objects.Service, context: HealthContext) -> Servi
 
 
 def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
-    image, level = service.spec.container.image, service.spec.alerts.outdated_image
+    image = service.spec.container.image
+    level = service.spec.alerts.outdated_image
     if update is None or (update.image, update.running_digest) != (image, service.image_digest):
         update = ImageUpdate(problem="it is not checked yet")
     tags = [update.newer_tag * (level >= AlertSettings.OUTDATED_MINOR)]
@@ -107,7 +114,8 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
 
 
 def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
-    service, own = health.service, health.service.meta.id
+    service = health.service
+    own = health.service.meta.id
     is_down = health.is_down and not _is_dispensable(service, context)
 
     def problem(name: str, trouble: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
@@ -175,7 +183,8 @@ def _with_idle_dependency(trouble: ServiceProblem, service: objects.Service, con
 
 
 def _of_autoscaling(health: ServiceHealth) -> Iterator[Problem]:
-    service, found = health.service, health.service.autoscaling
+    service = health.service
+    found = health.service.autoscaling
     is_blind = service.spec.HasField("autoscale") and found.state == found.STATE_UNKNOWN
     if is_blind and health.ready and health.now_unix_ms - found.looked_unix_ms >= FIRST_LOAD_MS_MAX:
         advice = advice_on(
@@ -190,7 +199,8 @@ def _has_clients(service: objects.Service) -> bool:
 
 def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports tasks that get traffic although their health check fails, or nobody can tell whether they run."""
-    service, ready = health.service, health.ready_tasks
+    service = health.service
+    ready = health.ready_tasks
     if found := health.tolerated_failure():
         found = _with_idle_dependency(found, service, context)
         planned, causes = _outside_causes(health, context)
@@ -242,8 +252,9 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
         return
     needed = constraints.parse_all(service.spec.constraints)
     away = filter(None, map(context.node, context.away))
-    if hosts := [node for node in away if misfit(needed, service.meta.tenant, node) is None]:
-        ids, named = [node.meta.id for node in hosts], names_text(sorted(node.meta.name for node in hosts), "hosts")
+    if hosts := [node for node in away if unfit_reason(needed, service.meta.tenant, node) is None]:
+        ids = [node.meta.id for node in hosts]
+        named = names_text(sorted(node.meta.name for node in hosts), "hosts")
         yield Problem(
             names.BELOW_REPLICAS,
             service,
@@ -254,7 +265,7 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
             causes=host_causes(ids),
         )
     elif _has_clients(service) and all(
-        misfit(needed, service.meta.tenant, node) for node in context.store.table(objects.Node)
+        unfit_reason(needed, service.meta.tenant, node) for node in context.store.table(objects.Node)
     ):
         reason = f"it has no task, since no host meets its constraints ({', '.join(service.spec.constraints)})"
         advice = "give a host the labels that it needs, or change the service's constraints"
@@ -263,21 +274,23 @@ def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[
 
 def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports ready tasks that some of their clients cannot reach."""
-    service, paths = health.service, context.blocked_paths
+    service = health.service
+    paths = context.blocked_paths
     if not paths.by_host or not health.wanted:
         return
     published = any(port.published and port.mode == port.MODE_INGRESS for port in service.spec.ports)
     cut = [(task, far) for task in health.tasks if (far := paths.cutting_off(task, published or has_routes(service)))]
     if not cut:
         return
-    task, far = min(cut, key=lambda each: (-len(each[1]), each[0].slot))
-    here, peers = context.name_of(task.node_id), sorted(map(context.name_of, far))
+    task, far = min(cut, key=lambda item: (-len(item[1]), item[0].slot))
+    here = context.name_of(task.node_id)
+    peers = sorted(map(context.name_of, far))
     yield Problem(
         names.TASKS_UNREACHABLE,
         service,
         f"packets between {task.meta.name} on {here} and {names_text(peers, 'hosts')} do not arrive",
         f"for an admin of the cluster, `fairway network trace {here} {peers[0]}` says which hop fails",
-        excused=all(context.any_planned([each.node_id, peer_id]) for each, ends in cut for peer_id in ends),
+        excused=all(context.any_planned([task.node_id, peer_id]) for task, ends in cut for peer_id in ends),
         causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(far.values()))],
         node=here,
     )
@@ -285,15 +298,19 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
 
 def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
     """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
-    store, service = context.store, health.service
-    find, tasks_of = partial(context.sibling, service), partial(store.table(objects.Task).by, "service")
+    store = context.store
+    service = health.service
+    find = partial(context.sibling, service)
+    tasks_of = partial(store.table(objects.Task).by, "service")
     if not health.ready or service.transition.retiring or not (why := waits_for(service, find, tasks_of)):
         return None
     healths = _dependencies(service, context)
     failed = [
-        each.service
-        for each in healths
-        if each.failed_run() or is_cancelled(each.service) or (each.is_down and not _is_starting(each))
+        service_health.service
+        for service_health in healths
+        if service_health.failed_run()
+        or is_cancelled(service_health.service)
+        or (service_health.is_down and not _is_starting(service_health))
     ]
     return Problem(
         names.ROLLOUT_STUCK,
@@ -302,12 +319,14 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
         advice_on(service, f"see `fairway ps {service.app}`"),
         excused=not failed,
         starting=not failed,
-        causes=[(each.meta.id, name) for each in failed for name in (names.JOB_FAILED, names.BELOW_REPLICAS)],
+        causes=[(service.meta.id, name) for service in failed for name in (names.JOB_FAILED, names.BELOW_REPLICAS)],
     )
 
 
 def _is_full(volume: objects.Volume, context: HealthContext) -> bool:
-    return any(each.name == names.VOLUME_FILLING and each.critical for each in volume_problems(volume, context))
+    return any(
+        problem.name == names.VOLUME_FILLING and problem.critical for problem in volume_problems(volume, context)
+    )
 
 
 def _last_hosts(health: ServiceHealth) -> set[str]:
@@ -322,9 +341,11 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
 
     The causes are problems of those tasks' hosts and volumes, and of dependencies that are down.
     """
-    store, service = context.store, health.service
-    hosts, causes = _last_hosts(health), [(service.meta.id, names.DISK_OVERUSE)]
-    for task in (each for each in health.unready if each.status.state != objects.TASK_STATE_RUNNING):
+    store = context.store
+    service = health.service
+    hosts = _last_hosts(health)
+    causes = [(service.meta.id, names.DISK_OVERUSE)]
+    for task in (task for task in health.unready if task.status.state != objects.TASK_STATE_RUNNING):
         for name in named_volumes(spec_of(task)):
             if (volume := volume_of(store, service.meta.tenant, service.app, spec_of(task), name)) is not None:
                 hosts.add(volume.node_id)
@@ -389,15 +410,15 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
             planned, causes = _outside_causes(health, context)
-            down = [each for each in known if health.is_down and each.name == names.BELOW_REPLICAS]
+            down = [problem for problem in known if health.is_down and problem.name == names.BELOW_REPLICAS]
             yield replace(
                 problem,
                 task=next((task for task in health.tasks if task.status.ready), None),
-                excused=planned or any(each.excused for each in down),
+                excused=planned or any(problem.excused for problem in down),
                 causes=[
                     *causes,
                     *backend_causes(service, context),
                     *((service.meta.id, name) for name in (names.LIMIT_REACHED, names.PORT_FAILING)),
-                    *(each.key for each in down),
+                    *(problem.key for problem in down),
                 ],
             )

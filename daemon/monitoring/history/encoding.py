@@ -19,7 +19,8 @@ CELLS_MAX = 1_500
 SPAN_TICKS_MAX = 3 * KEPT_TICKS  # whole cells reach beyond both ends of a range
 METRICS_MAX = 16  # of a line
 NAME_BYTES_MAX = 512  # of a line's metrics together, and of its key
-_PLAIN, _DEFLATED = b"p", b"z"
+_PLAIN = b"p"
+_DEFLATED = b"z"
 _DEFLATED_FROM_BYTES = 256
 
 
@@ -35,7 +36,8 @@ def pack_line(line: Line) -> bytes:
 
 def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Line:
     """Decodes a line, keeping only `metrics` if any are named. Raises ValueError."""
-    bits_bytes, floats_bytes = -(-span.ticks // 8), 4 * span.cells
+    bits_bytes = -(-span.ticks // 8)
+    floats_bytes = 4 * span.cells
     each_bytes = bits_bytes + floats_bytes * (2 if span.width > 1 else 1)
     plain = packed[1:]
     if packed[:1] == _DEFLATED:
@@ -52,7 +54,8 @@ def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Lin
         if name in metrics or not metrics:
             own = body[index * each_bytes : (index + 1) * each_bytes]
             measured = int.from_bytes(own[:bits_bytes], "little") & ((1 << span.ticks) - 1)
-            totals, peaks = _floats(own[bits_bytes : bits_bytes + floats_bytes]), _floats(own[-floats_bytes:])
+            totals = _floats(own[bits_bytes : bits_bytes + floats_bytes])
+            peaks = _floats(own[-floats_bytes:])
             line[name] = Series(span, totals, peaks, measured)
     return line
 
@@ -63,7 +66,8 @@ def _transposed(values: array[float]) -> bytes:
 
 
 def _floats(transposed: bytes) -> array[float]:
-    plain, count = bytearray(len(transposed)), len(transposed) // 4
+    plain = bytearray(len(transposed))
+    count = len(transposed) // 4
     for place, index in enumerate(_BYTE_ORDER):
         plain[index::4] = transposed[place * count : (place + 1) * count]
     values = array("f", plain)
@@ -79,9 +83,9 @@ def pack_span(span: Span) -> HistorySpan:
     return HistorySpan(start_tick=span.start, width_ticks=span.width, cells=span.cells)
 
 
-def unpack_span(told: HistorySpan) -> Span:
+def unpack_span(reported: HistorySpan) -> Span:
     """Decodes and validates a span. Raises ValueError."""
-    span = Span(told.start_tick, told.width_ticks, told.cells)
+    span = Span(reported.start_tick, reported.width_ticks, reported.cells)
     if span.width not in WIDTHS_TICKS or span.start % span.width or not 0 <= span.start < 1 << 40:
         raise ValueError(f"no cell of {span.width} ticks starts at tick {span.start}")
     if not 0 < span.cells <= CELLS_MAX or span.ticks > SPAN_TICKS_MAX:
@@ -99,6 +103,10 @@ def pack(span: Span, lines: Lines) -> HistoryExtract:
 def unpack(extract: HistoryExtract, lines_max: int, metrics: Collection[str] = ()) -> tuple[Span, Lines]:
     """Decodes an extract into its span and lines. Raises ValueError."""
     span = unpack_span(extract.span)
-    if len(extract.lines) > lines_max or any(len(e.owner_id) + len(e.part) > NAME_BYTES_MAX for e in extract.lines):
+    if len(extract.lines) > lines_max or any(
+        len(line.owner_id) + len(line.part) > NAME_BYTES_MAX for line in extract.lines
+    ):
         raise ValueError("too many lines, or too long a name")
-    return span, {Key(e.kind, e.owner_id, e.part): unpack_line(e.series, span, metrics) for e in extract.lines}
+    return span, {
+        Key(line.kind, line.owner_id, line.part): unpack_line(line.series, span, metrics) for line in extract.lines
+    }

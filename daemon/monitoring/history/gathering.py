@@ -21,7 +21,8 @@ from proto.process.grpc_trio import call
 
 HOST_S_MAX = 5.0
 ALWAYS_ASKED_HOSTS_MAX = 32
-CACHE_TTL_S, CACHED_QUERIES_MAX = 300.0, 256
+CACHE_TTL_S = 300.0
+CACHED_QUERIES_MAX = 256
 _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 
@@ -81,8 +82,10 @@ class Gatherer:
 
 class _Gathering:
     def __init__(self, voter: VoterContext, question: HistoryQuery) -> None:
-        self._voter, self._question = voter, question
-        self._request, self._span = question.for_hosts(), question.gathered_span()
+        self._voter = voter
+        self._question = question
+        self._request = question.for_hosts()
+        self._span = question.gathered_span()
         self._lines: Lines = {}
         self._hosts: dict[Key, set[str]] = {}  # names
         self._truncated = question.truncated
@@ -97,7 +100,7 @@ class _Gathering:
         return (
             self._contributors
             | self.silent.keys()
-            | {replica for each in self._replicas.values() for _, replica in each}
+            | {replica for host_replicas in self._replicas.values() for _, replica in host_replicas}
         )
 
     async def ask(self, node_ids: Iterable[str]) -> None:
@@ -109,10 +112,12 @@ class _Gathering:
 
         await ask_each(sorted(node_ids), one)
 
-    def _absent(self) -> list[str]:
+    def _absent_hosts(self) -> list[str]:
         """Returns the hosts that have a replicated summary and did not answer or were removed."""
         store = self._voter.store
-        return sorted(each for each in self._replicas if each in self.silent or store.get(objects.Node, each) is None)
+        return sorted(
+            node_id for node_id in self._replicas if node_id in self.silent or store.get(objects.Node, node_id) is None
+        )
 
     async def ask_replicas(self) -> None:
         async def one(node_id: str) -> None:
@@ -124,16 +129,16 @@ class _Gathering:
                         self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
                     return
 
-        await ask_each(self._absent(), one)
+        await ask_each(self._absent_hosts(), one)
 
     async def _fetch(self, node_id: str, about: str, request: history.ReadHostHistoryRequest) -> str:
         """Fetches and merges one host's data. Returns why that failed, or "" on success."""
         try:
             asked = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
-            told: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
-            if told.extract.lines:
+            reply: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
+            if reply.extract.lines:
                 async with self._merging:
-                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), told.extract)
+                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), reply.extract)
                 self._contributors.add(node_id)
         except Refused:
             return "is down"
@@ -142,8 +147,8 @@ class _Gathering:
             return "runs a release that keeps no history" if too_old else "did not answer"
         except ValueError:
             return "gave an answer that cannot be read"
-        self._truncated |= told.truncated
-        for summarised, until_tick in told.summaries.items():
+        self._truncated |= reply.truncated
+        for summarised, until_tick in reply.summaries.items():
             self._replicas.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
         return ""
 
@@ -162,6 +167,6 @@ class _Gathering:
 
     def reply(self) -> history.ReadHistoryReply:
         reply = reply_of(self._question, self._lines, self._hosts)
-        reply.silent.extend(sorted(self.silent.values(), key=lambda each: each.node))
+        reply.silent.extend(sorted(self.silent.values(), key=lambda silent_host: silent_host.node))
         reply.truncated = self._truncated
         return reply

@@ -88,7 +88,8 @@ class HistoryStore:
     """Stores history and never raises for disk errors: unwritten data is lost when the fine period or daemon ends."""
 
     def __init__(self, path: Path, layout: Layout) -> None:
-        self.path, self.layout = path, layout
+        self.path = path
+        self.layout = layout
         self._database: sqlite3.Connection | None = None
         self._period: Span | None = None
         self._open: Lines = {}  # of `_period`
@@ -138,7 +139,8 @@ class HistoryStore:
         """Merges lines into the open period, and returns those that fit."""
         period = self.layout.fine.period(span.start)
         if period != self._period:
-            self._period, self._open = period, {}
+            self._period = period
+            self._open = {}
         taken = {}
         for key, line in lines.items():
             room = PARTS_UNTIL_LINES if key.part else LINES_MAX
@@ -153,7 +155,7 @@ class HistoryStore:
         coarse = self.layout.coarse
         database.execute("DELETE FROM journal")  # first: on a full disk, its pages are the only room
         whole = _put(database, self.layout.fine, self._period, self._open)
-        rolled = {key: {m: each.resampled(coarse.width) for m, each in line.items()} for key, line in whole.items()}
+        rolled = {key: {m: series.resampled(coarse.width) for m, series in line.items()} for key, line in whole.items()}
         _put(database, coarse, coarse.period(self._period.start), rolled)
 
     # ---- reading -------------------------------------------------------------------------------------
@@ -163,11 +165,12 @@ class HistoryStore:
         found: Lines = {}
         truncated = False
         end = min(span.end, choice.until_tick or span.end)
-        for key, line in self._pieces(span, end, choice) if end > span.start else ():
-            if key in found or len(found) < choice.lines_max:
-                add_line(found.setdefault(key, {}), line, span)
-            else:
-                truncated = True
+        if end > span.start:
+            for key, line in self._pieces(span, end, choice):
+                if key in found or len(found) < choice.lines_max:
+                    add_line(found.setdefault(key, {}), line, span)
+                else:
+                    truncated = True
         return found, truncated
 
     def has_any(self, span: Span, choice: LineFilter) -> bool:
@@ -179,32 +182,35 @@ class HistoryStore:
 
     def _pieces(self, span: Span, until: int, choice: LineFilter) -> Iterator[tuple[Key, Line]]:
         """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
-        fine, coarse = self.layout.fine, self.layout.coarse
+        fine = self.layout.fine
+        coarse = self.layout.coarse
         self._connect()
         periods = set(self._periods(fine, span)) if span.width < coarse.width else set()
         if self._period is not None and self._period.start < span.end and self._period.end > span.start:
             periods.add(self._period)
-        rest, start = [], span.start
+        rest = []
+        start = span.start
         for period in sorted(periods):
             rest.append((start, min(period.start, until)))
             start = period.end
         rest.append((start, until))
         # Newest first, so that truncation drops the lines that ended long ago.
-        for period in sorted((each for each in periods if each.start < until), reverse=True):
+        for period in sorted((period for period in periods if period.start < until), reverse=True):
             lines = dict(self._stored(period, choice))
-            for key, line in self._open.items() if period == self._period else ():
-                if choice.takes(key):
-                    newer = {m: each for m, each in line.items() if m in choice.metrics or not choice.metrics}
-                    if key in lines:
-                        overlay_line(lines[key], newer, period)
-                    else:
-                        lines[key] = newer
-            yield from _within(lines.items(), span.start, until)
+            if period == self._period:
+                for key, line in self._open.items():
+                    if choice.takes(key):
+                        newer = {m: series for m, series in line.items() if m in choice.metrics or not choice.metrics}
+                        if key in lines:
+                            overlay_line(lines[key], newer, period)
+                        else:
+                            lines[key] = newer
+            yield from _cut_lines(lines.items(), span.start, until)
         for period in reversed(self._periods(coarse, span)):
             if ranges := [(a, b) for a, b in rest if max(a, period.start) < min(b, period.end)]:
                 stored = list(self._stored(period, choice))
                 for start, end in ranges:
-                    yield from _within(stored, start, end)
+                    yield from _cut_lines(stored, start, end)
 
     def _periods(self, tier: Tier, span: Span) -> list[Span]:
         query = "SELECT start FROM periods WHERE width = ? AND start >= ? AND start < ? ORDER BY start"
@@ -214,9 +220,11 @@ class HistoryStore:
         query = "SELECT kind, owner, part, series FROM lines WHERE width = ? AND start = ?"
         values: list[object] = [period.width, period.start]
         if choice.kind is not None:
-            query, values = f"{query} AND kind = ?", [*values, choice.kind]
+            query = f"{query} AND kind = ?"
+            values = [*values, choice.kind]
             if len(choice.owner_ids) == 1:
-                query, values = f"{query} AND owner = ?", [*values, *choice.owner_ids]
+                query = f"{query} AND owner = ?"
+                values = [*values, *choice.owner_ids]
         for kind, owner_id, part, packed in self._select(query, *values):
             if choice.takes(key := Key(kind, owner_id, part)):
                 yield key, _unpacked(packed, period, choice.metrics)
@@ -236,7 +244,7 @@ class HistoryStore:
                 self._replay(database)
         except (sqlite3.Error, OSError) as error:
             self.close()
-            self._failed(error)
+            self._handle_failure(error)
         return self._database
 
     def _replay(self, database: sqlite3.Connection) -> None:
@@ -250,7 +258,7 @@ class HistoryStore:
         try:
             return database.execute(query, values).fetchall() if (database := self._connect()) else []
         except sqlite3.Error as error:
-            self._failed(error)
+            self._handle_failure(error)
             return []
 
     def _change(self, change: Callable[[sqlite3.Connection], object]) -> None:
@@ -261,9 +269,9 @@ class HistoryStore:
                     change(database)
                 self._last_logged_error = ""
         except sqlite3.Error as error:
-            self._failed(error)
+            self._handle_failure(error)
 
-    def _failed(self, error: Exception) -> None:
+    def _handle_failure(self, error: Exception) -> None:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGED:
             logger.warning("the history in %s is damaged (%s); starting a new one", self.path, error)
             self.delete()
@@ -290,9 +298,9 @@ def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Lin
         return {}
 
 
-def _within(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
+def _cut_lines(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
     for key, line in lines:
-        if cut := {metric: piece for metric, each in line.items() if (piece := each.cut(start, end)).measured}:
+        if cut := {metric: piece for metric, series in line.items() if (piece := series.cut(start, end)).measured}:
             yield key, cut
 
 
@@ -304,7 +312,8 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
     (size_bytes,) = database.execute(
         "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", where
     ).fetchone()
-    whole, rows = {}, []
+    whole = {}
+    rows = []
     for key, newer in sorted(lines.items(), key=lambda item: bool(item[0].part)):
         query = "SELECT series FROM lines WHERE width = ? AND start = ? AND kind = ? AND owner = ? AND part = ?"
         before = database.execute(query, (*where, *key)).fetchone()
@@ -323,7 +332,8 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
 
 
 def _prune(database: sqlite3.Connection, tier: Tier) -> None:
-    periods_max, size_bytes = tier.kept_ticks // (tier.width * PERIOD_CELLS) + 1, 0
+    periods_max = tier.kept_ticks // (tier.width * PERIOD_CELLS) + 1
+    size_bytes = 0
     newest_first = "SELECT start, bytes FROM periods WHERE width = ? ORDER BY written DESC"
     for index, (start, own_bytes) in enumerate(database.execute(newest_first, [tier.width]).fetchall()):
         size_bytes += own_bytes

@@ -51,7 +51,8 @@ class ClusterMetrics:
     async def refresh(self) -> None:
         store = self._voter.store
         if not self._leads():
-            self._revision, self._samples = -1, {}
+            self._revision = -1
+            self._samples = {}
         elif (revision := store.revision) != self._revision:
             samples = defaultdict(list)
             async for service, tasks in with_tasks(store, list(store.table(objects.Service))):
@@ -61,7 +62,8 @@ class ClusterMetrics:
                 for name, sample in found(store):
                     samples[name].append(sample)
                 await trio.lowlevel.checkpoint()
-            self._revision, self._samples = revision, samples
+            self._revision = revision
+            self._samples = samples
 
     def __call__(self) -> list[Family]:
         if not self._leads():
@@ -110,7 +112,8 @@ def _of_service(service: objects.Service, tasks: list[objects.Task]) -> Found:
 def _of_hosts(store: Store) -> Found:
     voters = []
     for node in store.table(objects.Node):
-        labels, up = {"host": node.meta.name}, node.state == objects.NODE_STATE_READY
+        labels = {"host": node.meta.name}
+        up = node.state == objects.NODE_STATE_READY
         held_back = node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
         yield "cluster_host_up", Sample(labels, up)
         yield "cluster_host_active", Sample(labels, not held_back)
@@ -130,14 +133,14 @@ def _of_volumes(store: Store) -> Found:
 
 
 def _of_certificates(store: Store) -> Found:
-    for each in store.table(Certificate):
-        if not (each.issuer or each.own.secret):  # no route needs it, so it is not renewed
+    for certificate in store.table(Certificate):
+        if not (certificate.issuer or certificate.own.secret):  # no route needs it, so it is not renewed
             continue
-        owner = Owner(tenant_of(each))
-        labels = {"tenant": owner.tenant, "name": each.meta.name}
-        if each.issuer:
-            yield "cluster_certificate_failures", Sample(labels, each.failures, "", owner)
-        if end_unix_ms := (each if each.issuer else each.own).not_after_unix_ms:
+        owner = Owner(tenant_of(certificate))
+        labels = {"tenant": owner.tenant, "name": certificate.meta.name}
+        if certificate.issuer:
+            yield "cluster_certificate_failures", Sample(labels, certificate.failures, "", owner)
+        if end_unix_ms := (certificate if certificate.issuer else certificate.own).not_after_unix_ms:
             yield (
                 "cluster_certificate_expiry_timestamp_seconds",
                 Sample(labels, end_unix_ms / 1000, "", owner),

@@ -30,7 +30,8 @@ def _host_address(store: Store, node: objects.Node) -> str:
 
 async def host_targets(store: Store, visible: Visible) -> list[Group]:
     """Returns the hosts' targets, including hosts that are down, so that Prometheus' `up` metric shows them."""
-    groups, cluster = [], cluster_of(store).meta.name
+    groups = []
+    cluster = cluster_of(store).meta.name
     for number, node in enumerate(list(store.table(objects.Node))):
         if number % TASKS_AT_ONCE_MAX == 0:
             await trio.lowlevel.checkpoint()
@@ -45,17 +46,21 @@ async def host_targets(store: Store, visible: Visible) -> list[Group]:
 async def service_targets(store: Store, visible: Visible, boundary: FaultBoundary = NO_BOUNDARY) -> list[Group]:
     """Returns targets for the running tasks, ready or not, of services with `x-fairway.metrics`."""
     groups: list[Group] = []
-    services = {each.meta.id: each for each in store.table(objects.Service) if each.spec.HasField("metrics")}
+    services = {
+        service.meta.id: service for service in store.table(objects.Service) if service.spec.HasField("metrics")
+    }
     boundary.keep_only(services)
-    shown = [each for each in services.values() if visible(Owner(tenant_of(each), each.app))]
+    shown = [service for service in services.values() if visible(Owner(tenant_of(service), service.app))]
     async for service, tasks in with_tasks(store, shown):
         groups += boundary.run(service.meta.id, _targets_of, store, service, tasks) or ()
     return groups
 
 
 def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.Task]) -> list[Group]:
-    groups, cluster = [], cluster_of(store).meta.name
-    served, name = service.spec.metrics, service.meta.name
+    groups = []
+    cluster = cluster_of(store).meta.name
+    served = service.spec.metrics
+    name = service.meta.name
     common = {CLUSTER_LABEL: cluster, "tenant": tenant_of(service), "app": service.app, "service": name}
     common |= {"__metrics_path__": without_query(served.path) or METRICS_PATH}
     common |= {f"__param_{key}": value for key, value in query_parameters(served.path)[0].items()}

@@ -52,7 +52,7 @@ def check_scraper(store: Store, asked: CheckScraperRequest, now_unix_ms: int) ->
         rights = rights_of(store, PeerIdentity(PeerKind(asked.kind), asked.name), now_unix_ms)
     except Refused as refused:
         return CheckScraperReply(refusal=refused.message)
-    scopes = [CheckScraperReply.Scope(tenant=each.tenant, app=each.app) for each in rights.with_verb(Verb.VIEW)]
+    scopes = [CheckScraperReply.Scope(tenant=grant.tenant, app=grant.app) for grant in rights.with_verb(Verb.VIEW)]
     return CheckScraperReply(scopes=scopes, expires_unix_ms=rights.expires_unix_ms)
 
 
@@ -74,8 +74,11 @@ class Scrapers:
         voters: Callable[[], Sequence[Leader]],
     ) -> None:
         """`store` returns None on a host without a vote. `voters` returns the voters to ask then, in order."""
-        self._identity, self._revocations, self._store = identity, revocations, store
-        self._peers, self._voters = peers, voters
+        self._identity = identity
+        self._revocations = revocations
+        self._store = store
+        self._peers = peers
+        self._voters = voters
         self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
         self._wrong = AttemptLimiter(WRONG_PER_MINUTE_MAX, 60_000, CACHED_MAX)
 
@@ -96,7 +99,7 @@ class Scrapers:
             raise Refused("this credential has expired; ask an admin for a new one", Kind.DENIED)
         if not reply.scopes:
             raise Refused("this account has no role; it needs to be a viewer", Kind.DENIED)
-        scopes = {(each.tenant, each.app) for each in reply.scopes}
+        scopes = {(scope.tenant, scope.app) for scope in reply.scopes}
         if ("", "") in scopes:
             return lambda _: True
         return lambda owner: owner in scopes or (owner.tenant, "") in scopes
@@ -113,7 +116,8 @@ class Scrapers:
         return CheckScraperRequest(kind=peer.kind.value, name=peer.name)
 
     async def _check_cached(self, asked: CheckScraperRequest, address: str) -> CheckScraperReply:
-        key, now_s = (asked.kind, asked.name, tickets.digest(asked.secret)), trio.current_time()
+        key = (asked.kind, asked.name, tickets.digest(asked.secret))
+        now_s = trio.current_time()
         since_s, known = self._known.get(key, (now_s, None))
         if known is not None and now_s - since_s < FRESH_S:
             return known
@@ -134,7 +138,7 @@ class Scrapers:
         return reply
 
     async def _ask(self, asked: CheckScraperRequest) -> CheckScraperReply | None:
-        for voter in list({each.node_id: each for each in self._voters()}.values())[:VOTERS_ASKED_MAX]:
+        for voter in list({voter.node_id: voter for voter in self._voters()}.values())[:VOTERS_ASKED_MAX]:
             stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
             try:
                 return await call(stub.CheckScraper(asked, timeout=VOTER_S_MAX))  # type: ignore[arg-type]

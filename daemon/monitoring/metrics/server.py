@@ -50,7 +50,11 @@ class MetricsServer:
     def __init__(
         self, identity: Identity, sockets: Sockets, admit: Admit, pages: Mapping[str, Page], opened: Callable[[], None]
     ) -> None:
-        self._identity, self._sockets, self._admit, self._pages, self._opened = identity, sockets, admit, pages, opened
+        self._identity = identity
+        self._sockets = sockets
+        self._admit = admit
+        self._pages = pages
+        self._opened = opened
         self._tls: tuple[int, ssl.SSLContext] | None = None  # with the identity's generation
         self._open = Connections(JoinPortLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
         self._limiter = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)
@@ -68,14 +72,14 @@ class MetricsServer:
                     await trio.sleep(_ACCEPT_BACK_OFF_S)
 
     async def _listen(self, address: str, port: int) -> trio.SocketListener:
-        told = False
+        is_reported = False
         while True:
             try:
                 return await self._sockets.listen(address, port)
             except OSError as error:
-                if not told:
+                if not is_reported:
                     logger.warning("cannot serve metrics on %s port %d: %s; see [metrics] port", address, port, error)
-                told = True
+                is_reported = True
             await ticker.sleep(BIND_AGAIN_S)
 
     async def _connection(self, stream: trio.SocketStream) -> None:
@@ -175,5 +179,5 @@ def _header(request: h11.Request, name: bytes) -> str:
 
 
 def _takes_gzip(accepted: str) -> bool:
-    codings = (each.partition(";q=") for each in accepted.lower().replace(" ", "").split(","))
+    codings = (entry.partition(";q=") for entry in accepted.lower().replace(" ", "").split(","))
     return any(name == "gzip" and (not weight or weight.strip("0.")) for name, _, weight in codings)

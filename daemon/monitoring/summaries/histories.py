@@ -14,7 +14,7 @@ from daemon.access.audit.index import AuditIndex
 from daemon.access.history import may_see_event
 from daemon.monitoring.events.archive import EventArchive
 from daemon.monitoring.events.filter import EventFilter, EventPosition
-from daemon.monitoring.summaries.queries import has_words, limit_of, words_of
+from daemon.monitoring.summaries.queries import contains_terms, limit_of, search_terms
 from daemon.monitoring.summaries.yielding import Yielder
 from daemon.node.errors import Refused
 from daemon.state import lookup
@@ -52,15 +52,18 @@ async def newest_events(
 ) -> tuple[list[tuple[EventPosition, objects.Event]], EventPosition | None]:
     """Returns up to `count` events that the caller may see, and the position to continue from (None at the end)."""
     found: list[tuple[EventPosition, objects.Event]] = []
-    wanted, looked_at, step = events_of_caller(access, wanted), 0, count + 1
+    wanted = events_of_caller(access, wanted)
+    looked_at = 0
+    step = count + 1
     while looked_at < max(EXAMINED_MAX, 2 * count):
         events, start = await archive.read(wanted, start, step, newest_first=True)
-        found += [each async for each in Yielder(events) if may_see_event(store, access, each[1])]
+        found += [event async for event in Yielder(events) if may_see_event(store, access, event[1])]
         if len(found) > count:
             return found[:count], found[count - 1][0]
         if start is None:
             break
-        looked_at, step = looked_at + min(step, archive.READ_MAX), archive.READ_MAX
+        looked_at = looked_at + min(step, archive.READ_MAX)
+        step = archive.READ_MAX
     return found, start
 
 
@@ -81,7 +84,7 @@ async def event_page(archive: EventArchive, store: Store, access: Access, query:
         since_unix_ms=query.since_unix_ms,
         until_unix_ms=query.until_unix_ms,
         warnings=query.problems,
-        words=words_of(query),
+        terms=search_terms(query),
     )
     found, rest = await newest_events(archive, store, access, wanted, limit_of(query), start)
     page = SummaryPage(next=_event_key(rest) if rest is not None else "")
@@ -104,18 +107,24 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
     store = index.store
     await index.catch_up()
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
-    page, words, looked_at, last_key = SummaryPage(), words_of(query), 0, ""
+    page = SummaryPage()
+    terms = search_terms(query)
+    looked_at = 0
+    last_key = ""
     async for key, identifier in Yielder(_records_after(index, query.after)):
         if len(page.rows) == limit_of(query) or looked_at == EXAMINED_MAX:
             page.next = last_key
             break
-        looked_at, last_key = looked_at + 1, key
+        looked_at = looked_at + 1
+        last_key = key
         record = store.get(AuditRecord, identifier)
         if record is None or (query.problems and record.outcome == record.OUTCOME_ALLOWED):
             continue
-        if query.id not in ("", *(each.id for each in record.objects)) or not is_shown(store, access, request, record):
+        if query.id not in ("", *(subject.id for subject in record.objects)) or not is_shown(
+            store, access, request, record
+        ):
             continue
-        if not words or has_words(words, record_line(record)):
+        if not terms or contains_terms(terms, record_line(record)):
             page.rows.append(_audit_row(key, record))
     return page
 
@@ -133,7 +142,7 @@ def _records_after(index: AuditIndex, after: str) -> Iterator[tuple[str, str]]:
         entry = entries[position]
         together.append((f"{_NUMBER_MAX - entry.revision:015x} {entry.id}", entry.id))
         if not position or entries[position - 1].revision != entry.revision:
-            yield from (each for each in sorted(together) if each[0] > after)
+            yield from (row for row in sorted(together) if row[0] > after)
             together = []
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from daemon.monitoring.health.problems import Health
 from daemon.monitoring.summaries.problems import RowProblems
-from daemon.monitoring.summaries.queries import has_words, key_of, limit_of, words_of
+from daemon.monitoring.summaries.queries import contains_terms, key_of, limit_of, search_terms
 from daemon.monitoring.summaries.tallies import Tallies, task_problem
 from daemon.monitoring.summaries.urls import Urls
 from daemon.monitoring.summaries.volumes import volume_summary
@@ -40,9 +40,12 @@ class ListBuilder:
     """Builds lists for one reply to one caller. Seeing a service implies seeing its tasks, so they are not checked."""
 
     def __init__(self, store: Store, tallies: Tallies, health: Health, leader_id: str) -> None:
-        self.store, self.tallies, self.leader_id = store, tallies, leader_id
+        self.store = store
+        self.tallies = tallies
+        self.leader_id = leader_id
         self.problems = RowProblems(store, health)
-        self._tasks, self._urls = unfiltered(store).table(objects.Task), Urls(store)
+        self._tasks = unfiltered(store).table(objects.Task)
+        self._urls = Urls(store)
 
     @cached_property
     def services(self) -> dict[str, objects.Service]:
@@ -69,8 +72,10 @@ class ListBuilder:
             }[query.kind]
             matches = await matching(query)
             total = len(matches)
-        page, limit, after = SummaryPage(total=total), limit_of(query), query.after
-        first = heapq.nsmallest(limit + 1, (each for each in matches if each[0] > after), key=lambda each: each[0])
+        page = SummaryPage(total=total)
+        limit = limit_of(query)
+        after = query.after
+        first = heapq.nsmallest(limit + 1, (match for match in matches if match[0] > after), key=lambda row: row[0])
         async for key, make_row in Yielder(first[:limit]):
             page.rows.append(make_row())
             page.rows[-1].key = key
@@ -79,10 +84,10 @@ class ListBuilder:
 
     # ---- which objects match --------------------------------------------------------------------------
 
-    def _named(self, kind: type[Any], query: Query) -> list[Any]:
+    def _matching_objects(self, kind: type[Any], query: Query) -> list[Any]:
         table = self.store.table(kind)
         found = filter(None, [table.get(query.id)]) if query.id else table
-        return [each for each in found if query.app in ("", app_of(each))]
+        return [stored for stored in found if query.app in ("", app_of(stored))]
 
     def _node_id(self, query: Query) -> str:
         return lookup.find_node(self.store, query.node).meta.id if query.node else ""
@@ -93,56 +98,59 @@ class ListBuilder:
 
     async def _nodes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words, node_id = words_of(query), self._node_id(query)
-        async for node in Yielder(self._named(objects.Node, query)):
+        terms = search_terms(query)
+        node_id = self._node_id(query)
+        async for node in Yielder(self._matching_objects(objects.Node, query)):
             meta = node.meta
             if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
                 continue
-            if not words or has_words(words, meta.name, meta.id, node.address, *_labels(meta)):
+            if not terms or contains_terms(terms, meta.name, meta.id, node.address, *_labels(meta)):
                 found.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
         return found
 
     async def _apps(self, query: Query) -> list[Match]:
-        words = words_of(query)
+        terms = search_terms(query)
         return [
             (_key(app), partial(self._app_row, app))
-            async for app in Yielder(self._named(objects.App, query))
-            if has_words(words, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
+            async for app in Yielder(self._matching_objects(objects.App, query))
+            if contains_terms(terms, app.meta.name, app.meta.id) and (not query.problems or self._app_row(app).problem)
         ]
 
     async def _services(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words = words_of(query)
-        async for service in Yielder(self._named(objects.Service, query)):
+        terms = search_terms(query)
+        async for service in Yielder(self._matching_objects(objects.Service, query)):
             meta = service.meta
             if query.service not in ("", meta.name) or (query.problems and not self._has_problem(service)):
                 continue
             if query.rolling and service.rollout.state in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE):
                 continue
-            name, image = f"{service.app}/{meta.name}", service.spec.container.image
-            if not words or has_words(words, name, meta.id, image, *_labels(meta)):
+            name = f"{service.app}/{meta.name}"
+            image = service.spec.container.image
+            if not terms or contains_terms(terms, name, meta.id, image, *_labels(meta)):
                 found.append((_key(service), partial(self._service_row, service)))
         return found
 
     async def _volumes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words, node_id = words_of(query), self._node_id(query)
-        async for volume in Yielder([*filter(is_listed, self._named(objects.Volume, query))]):
+        terms = search_terms(query)
+        node_id = self._node_id(query)
+        async for volume in Yielder([*filter(is_listed, self._matching_objects(objects.Volume, query))]):
             meta = volume.meta
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue
-            if has_words(words, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
+            if contains_terms(terms, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
                 found.append((_key(volume), partial(self._volume_row, volume)))
         return found
 
     async def _routes(self, query: Query) -> list[Match]:
         found: list[Match] = []
-        words = words_of(query)
+        terms = search_terms(query)
         async for view in Yielder(list_routes(self.store, RouteNames(self.store))):
             row = _route_row(view)
             if query.app not in ("", row.app) or query.service not in ("", row.route.service):
                 continue
-            if (row.problem or not query.problems) and has_words(words, row.name, view.host + row.route.path):
+            if (row.problem or not query.problems) and contains_terms(terms, row.name, view.host + row.route.path):
                 found.append((key_of(view.host, identifier=view.name), partial(_route_row, view)))
         return found
 
@@ -155,18 +163,20 @@ class ListBuilder:
             if query.app in ("", service.app) and query.service in ("", service.meta.name)
         )
         matches: list[Match] = []
-        total, words, after = 0, words_of(query), query.after
+        total = 0
+        terms = search_terms(query)
+        after = query.after
         async for prefix, service in Yielder(services):
             tally = self.tallies.of(service)
             if query.problems and not tally.troubled_count:
                 continue
             on_page = len(matches) <= limit_of(query) and prefix >= after[: len(prefix)]
-            if not (on_page or words or query.problems or chosen is not None):
+            if not (on_page or terms or query.problems or chosen is not None):
                 total += tally.task_count - (0 if query.ended else tally.history_count)
                 continue
             tasks = self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]
             async for task in Yielder(tasks):
-                if self._is_wanted(task, query, words):
+                if self._is_wanted(task, query, terms):
                     total += 1
                     if on_page and (key := _task_key(prefix, task)) > after:
                         matches.append((key, partial(self._task_row, task)))
@@ -183,13 +193,16 @@ class ListBuilder:
                 chosen.setdefault(task.service_id, []).append(task)
         return chosen
 
-    def _is_wanted(self, task: objects.Task, query: Query, words: tuple[str, ...]) -> bool:
+    def _is_wanted(self, task: objects.Task, query: Query, terms: tuple[str, ...]) -> bool:
         if (not (query.ended or query.id) and is_history(task)) or (query.problems and not task_problem(task)):
             return False
-        if not words:
+        if not terms:
             return True
-        meta, host = task.meta, self._node_name(task.node_id)
-        return has_words(words, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image)
+        meta = task.meta
+        host = self._node_name(task.node_id)
+        return contains_terms(
+            terms, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image
+        )
 
     # ---- their rows -----------------------------------------------------------------------------------
 
@@ -214,9 +227,9 @@ class ListBuilder:
             fairway_version=node.description.fairway_version,
             task_count=len(reserved),
             cpu_millis=node.description.cpu_millis,
-            cpu_reserved_millis=sum(each.cpu_reserved_millis for each in reserved),
+            cpu_reserved_millis=sum(resources.cpu_reserved_millis for resources in reserved),
             memory_bytes=node.description.memory_bytes,
-            memory_reserved_bytes=sum(each.memory_reserved_bytes for each in reserved),
+            memory_reserved_bytes=sum(resources.memory_reserved_bytes for resources in reserved),
             machine_cpu_millis=node.description.machine_cpu_millis,
             machine_memory_bytes=node.description.machine_memory_bytes,
         )
@@ -236,14 +249,15 @@ class ListBuilder:
         )
         parts = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
         found = filter(None, map(self.problems.worst, parts))
-        worst = min(found, key=lambda each: (-each.state, each.subject.meta.name), default=None)
+        worst = min(found, key=lambda problem: (-problem.state, problem.subject.meta.name), default=None)
         problem = f"{worst.subject.meta.name}: {worst.one_line_reason}" if worst else ""
         if (release := current_release(self.store, app)).state == release.STATE_FAILED and worst:
             problem = f"release {release.number} has failed; {problem}"
         return _row(app, problem, state=self.problems.state(parts), app_summary=details)
 
     def _service_row(self, service: objects.Service) -> Summary:
-        tally, problem = self.tallies.of(service), self.problems.worst(service)
+        tally = self.tallies.of(service)
+        problem = self.problems.worst(service)
         details = summaries.ServiceSummary(
             kind=service.spec.kind,
             image=service.spec.container.image,

@@ -29,26 +29,32 @@ class RowProblems:
     """Gives each row of one caller's lists its state and its worst problem."""
 
     def __init__(self, store: Store, health: Health) -> None:
-        self._store, self._health, self._visible = store, health, VisibleProblems(store, health)
+        self._store = store
+        self._health = health
+        self._visible = VisibleProblems(store, health)
 
     def state(self, subjects: Iterable[Any]) -> HealthState.ValueType:
-        found = (each for subject in subjects for each in self._health.of(subject.meta.id))
-        return max((each.state for each in found), default=HEALTH_STATE_HEALTHY)
+        found = (problem for subject in subjects for problem in self._health.of(subject.meta.id))
+        return max((problem.state for problem in found), default=HEALTH_STATE_HEALTHY)
 
     def worst(self, subject: Any) -> Problem | None:
-        """`subject` must be one that the caller sees. Tasks that are only starting are no problem here."""
+        """Returns the subject's worst visible problem.
+
+        `subject` must be one that the caller sees. Tasks that are only starting are no problem here.
+        """
         return next(filter(self._is_shown, self._health.of(subject.meta.id)), None)
 
     def of_overview(self) -> Iterator[Problem]:
         """Yields the worst problem of each host, service and volume, and those of other objects that have no cause."""
         for subject_id, (first, *_) in self._health.by_subject.items():
             if not isinstance(first.subject, _WITH_ROWS):
-                yield from (each for each in self._visible.of(subject_id) if not self._has_cause(each))
+                yield from (problem for problem in self._visible.of(subject_id) if not self._has_cause(problem))
             elif self._store.get(type(first.subject), subject_id) and (worst := self.worst(first.subject)):
                 yield worst
 
     def entry(self, problem: Problem) -> Entry:
-        subject, task = problem.subject, problem.task or objects.Task()
+        subject = problem.subject
+        task = problem.task or objects.Task()
         return Entry(
             kind=kind_of(problem),
             id=subject.meta.id,
@@ -63,7 +69,10 @@ class RowProblems:
         )
 
     def _is_shown(self, problem: Problem) -> bool:
-        """Whoever sees a host also sees that it is down, but not its other problems."""
+        """Returns whether the caller is shown the problem.
+
+        Whoever sees a host also sees that it is down, but not its other problems.
+        """
         is_visible = kind_of(problem) == Entry.KIND_NODE_DOWN or self._visible.without_causes(problem) is not None
         return is_visible and not problem.starting
 

@@ -30,7 +30,9 @@ class Urls:
     def of(self, services: Iterable[objects.Service]) -> list[ServiceUrl]:
         """Returns routes that lead to tasks, then published ports, then routes that the proxy answers itself."""
         found: dict[str, tuple[int, str]] = {}
-        for service in sorted((each for each in services if not is_leaving(each)), key=lambda each: each.meta.name):
+        for service in sorted(
+            (service for service in services if not is_leaving(service)), key=lambda service: service.meta.name
+        ):
             for rank, url in (*self._of_routes(service), *((1, url) for url in self._of_ports(service))):
                 found.setdefault(url, (rank, service.meta.name))
         first = sorted(found, key=lambda url: found[url][0])[:URLS_MAX]
@@ -47,28 +49,35 @@ class Urls:
         return wildcards_with_tls(unfiltered(self._store).table(objects.Service).where(has_routes))
 
     def _of_routes(self, service: objects.Service) -> Iterator[tuple[int, str]]:
-        """If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects."""
+        """Yields the URLs of a service's routes.
+
+        If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects.
+        """
         routes = service.spec.http.routes
         secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
-        for route in (each for each in routes if not each.path_pattern):
-            path = (route.exact_path or route.path).removeprefix("/")
-            for host in filter(None, route.hosts or [_bracketed(self._any_address)]):
-                if route.HasField("tcp"):
-                    yield 1, f"tls://{host}:{HTTPS_PORT}"
-                else:
-                    is_secured = host in secured or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
-                    url = f"{'https' if is_secured else 'http'}://{host}{'/' if path else ''}{path}"
-                    yield 0 if forwards(route) else 2, url
+        for route in routes:
+            if not route.path_pattern:
+                path = (route.exact_path or route.path).removeprefix("/")
+                for host in filter(None, route.hosts or [_bracketed(self._any_address)]):
+                    if route.HasField("tcp"):
+                        yield 1, f"tls://{host}:{HTTPS_PORT}"
+                    else:
+                        is_secured = (
+                            host in secured or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
+                        )
+                        url = f"{'https' if is_secured else 'http'}://{host}{'/' if path else ''}{path}"
+                        yield 0 if forwards(route) else 2, url
 
     def _of_ports(self, service: objects.Service) -> Iterator[str]:
         spec = service.spec
-        for port in (each for each in spec.ports if each.published):
-            scheme = port.protocol
-            if scheme == "tcp":
-                scheme = _SCHEME_BY_USUAL_PORT.get(port.target, "http" if port.target == spec.http.port else scheme)
-            number = "" if (scheme, port.published) in _DEFAULT_PORTS else f":{port.published}"
-            if address := self._address_of(service, port):
-                yield f"{scheme}://{_bracketed(address)}{number}"
+        for port in spec.ports:
+            if port.published:
+                scheme = port.protocol
+                if scheme == "tcp":
+                    scheme = _SCHEME_BY_USUAL_PORT.get(port.target, "http" if port.target == spec.http.port else scheme)
+                number = "" if (scheme, port.published) in _DEFAULT_PORTS else f":{port.published}"
+                if address := self._address_of(service, port):
+                    yield f"{scheme}://{_bracketed(address)}{number}"
 
     def _address_of(self, service: objects.Service, port: objects.PortSpec) -> str:
         if port.host_ip not in ("", "0.0.0.0", "::"):  # noqa: S104 - nothing is bound here
@@ -78,7 +87,7 @@ class Urls:
         if port.mode != objects.PortSpec.MODE_HOST:
             return self._any_address
         tasks = filter(serving, self._store.table(objects.Task).by("service", service.meta.id))
-        task = min(tasks, key=lambda each: each.slot, default=None)
+        task = min(tasks, key=lambda task: task.slot, default=None)
         return _address(self._store.get(objects.Node, task.node_id)) if task is not None else ""
 
 

@@ -8,7 +8,7 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
-from daemon.monitoring.webhooks.alerts_plan import due, plan_delivered, plan_notices
+from daemon.monitoring.webhooks.alerts_plan import due_messages, plan_delivered, plan_notices
 from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
 from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
@@ -51,17 +51,21 @@ class AlertSender:
         self._changed.set()
 
     async def _serve(self, webhook_id: str) -> None:
-        store, failures, repeat_at_s = self._context.store, 0, 0.0
+        store = self._context.store
+        failures = 0
+        repeat_at_s = 0.0
         while (webhook := store.get(Webhook, webhook_id)) is not None:
-            changed, repeats = self._changed.next, webhook.type == Webhook.TYPE_ALERTMANAGER
+            changed = self._changed.next
+            repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
             repeat = repeats and trio.current_time() >= repeat_at_s
-            found = due(store, webhook, clock.unix_ms(), repeat)
+            found = due_messages(store, webhook, clock.unix_ms(), repeat)
             if found.messages:
                 if failure := await self._send_all(webhook, repeat):
                     await self._back_off(webhook, failure, failures)
                     failures += 1
                     continue
-                failures, repeat_at_s = 0, trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
+                failures = 0
+                repeat_at_s = trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
                 continue
             wake_at_s = math.inf if found.again_ms is None else trio.current_time() + found.again_ms / 1000
             with trio.move_on_at(repeat_at_s if repeats and not repeat else wake_at_s):
@@ -70,17 +74,22 @@ class AlertSender:
 
     async def _send_all(self, webhook: Webhook, repeat: bool) -> DeliveryResult | None:
         """Sends the due messages and returns the last failure, if any. A rejected message does not block the others."""
-        context, tried, failures = self._context, set[str](), list[DeliveryResult]()
-        while len(failures) < REFUSALS_MAX and not any(each.again for each in failures):
+        context = self._context
+        tried = set[str]()
+        failures = list[DeliveryResult]()
+        while len(failures) < REFUSALS_MAX and not any(failure.again for failure in failures):
             try:
                 store = await context.current_store()  # a leader that was replaced must not send it too
             except Refused as refused:
                 return DeliveryResult(refused.message, again=True)
-            waiting = due(store, webhook, clock.unix_ms(), repeat).messages
-            message = next((each for each in waiting if not tried.issuperset(one.meta.id for one in each.alerts)), None)
+            waiting = due_messages(store, webhook, clock.unix_ms(), repeat).messages
+            message = next(
+                (message for message in waiting if not tried.issuperset(alert.meta.id for alert in message.alerts)),
+                None,
+            )
             if message is None:
                 break
-            tried.update(each.meta.id for each in message.alerts)
+            tried.update(alert.meta.id for alert in message.alerts)
             answer = await deliver(context, webhook, message)
             if answer.taken:
                 await self._mark(webhook, message)
@@ -103,7 +112,7 @@ class AlertSender:
         """Waits after a failure. A new alert ends the wait, but not before the receiver's Retry-After has passed."""
 
         def notices() -> set[str]:
-            return {each.meta.id for each in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
+            return {notice.meta.id for notice in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
 
         known = notices()
         with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.again else REFUSED_WAITS_S, failures)):

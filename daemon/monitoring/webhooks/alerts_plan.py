@@ -31,7 +31,7 @@ _FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # which match a grou
 
 
 @dataclass(frozen=True)
-class Due:
+class DueMessages:
     """Holds the messages to send now. `again_ms` is the time until a delayed one is due, or None."""
 
     messages: Sequence[Message]
@@ -66,7 +66,7 @@ def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]
     for notice in store.table(Notice):
         if not _is_needed(store, notice, now_unix_ms):
             yield notice, False
-    firing = [each for each in store.table(Alert) if each.state == Alert.STATE_FIRING]
+    firing = [alert for alert in store.table(Alert) if alert.state == Alert.STATE_FIRING]
     for webhook in filter(gets_alerts, store.table(Webhook)):
         for alert in firing:
             if _lacks_notice(store, webhook, alert):
@@ -79,14 +79,16 @@ def _lacks_notice(store: Store, webhook: Webhook, alert: Alert) -> bool:
 
 def _new_notice(webhook: Webhook, alert: Alert) -> Notice:
     notice = Notice(webhook_id=webhook.meta.id, alert=alert)
-    notice.meta.id, notice.meta.format = _notice_id(webhook, alert), 1
+    notice.meta.id = _notice_id(webhook, alert)
+    notice.meta.format = 1
     for name in ("reason", "advice", "log_lines"):
         notice.alert.ClearField(name)
     return notice
 
 
 def _is_needed(store: Store, notice: Notice, now_unix_ms: int) -> bool:
-    webhook, alert = store.get(Webhook, notice.webhook_id), store.get(Alert, notice.alert.meta.id)
+    webhook = store.get(Webhook, notice.webhook_id)
+    alert = store.get(Alert, notice.alert.meta.id)
     if webhook is None or notice.sent_unix_ms:
         return webhook is not None
     if alert is None or alert.state == Alert.STATE_FIRING:
@@ -111,55 +113,60 @@ def _current_alert(store: Store, notice: Notice) -> Alert:
     return alert
 
 
-def due(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> Due:
+def due_messages(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool = False) -> DueMessages:
     """Returns one message for each group that has changed, and with `repeat` also for the others."""
     groups: dict[str, list[tuple[Notice, Alert]]] = defaultdict(list)
     for notice in store.table(Notice).by("webhook", webhook.meta.id):
         if _is_needed(store, notice, now_unix_ms):
             groups[group_of(notice.alert)].append((notice, _current_alert(store, notice)))
     explained: dict[str, list[Alert]] = defaultdict(list)
-    for alert in store.table(Alert) if groups else ():
-        if _lacks_notice(store, webhook, alert):  # it gets one in a moment; without it the group may look resolved
-            groups.pop(group_of(alert), None)
-        if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
-            explained[alert.explained_by].append(alert)
-    messages, waits_ms = [], []
+    if groups:
+        for alert in store.table(Alert):
+            if _lacks_notice(store, webhook, alert):  # it gets one in a moment; without it the group may look resolved
+                groups.pop(group_of(alert), None)
+            if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
+                explained[alert.explained_by].append(alert)
+    messages = []
+    waits_ms = []
     for members in groups.values():
         alerts = sort_alerts(alert for _, alert in members)
-        firing = [each for each in alerts if each.state == Alert.STATE_FIRING]
-        if not repeat and not any(_has_changed(*each) for each in members):
+        firing = [alert for alert in alerts if alert.state == Alert.STATE_FIRING]
+        if not repeat and not any(_has_changed(*member) for member in members):
             continue
         quiet_ms = now_unix_ms - max(notice.sent_unix_ms for notice, _ in members)
         if firing and 0 <= quiet_ms < GROUP_INTERVAL_MS and webhook.type != Webhook.TYPE_ALERTMANAGER:
             waits_ms.append(GROUP_INTERVAL_MS - quiet_ms)
             continue
-        affected = sort_alerts(each for cause in firing for each in explained[cause.meta.id])
+        affected = sort_alerts(alert for cause in firing for alert in explained[cause.meta.id])
         milder = [sent.alert for sent, alert in members if sent.sent_unix_ms and sent.alert.severity < alert.severity]
         messages.append(Message(firing, alerts[len(firing) :], affected, milder))
-    messages.sort(key=lambda each: (not each.firing, each.severity, each.alerts[0].since_unix_ms, each.group))
-    return Due(_bundled(webhook, messages), min(waits_ms, default=None))
+    messages.sort(
+        key=lambda message: (not message.firing, message.severity, message.alerts[0].since_unix_ms, message.group)
+    )
+    return DueMessages(_bundle_messages(webhook, messages), min(waits_ms, default=None))
 
 
 def _has_changed(notice: Notice, alert: Alert) -> bool:
     return not notice.sent_unix_ms or alert.state != Alert.STATE_FIRING or alert.severity > notice.alert.severity
 
 
-def _bundled(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
+def _bundle_messages(webhook: Webhook, messages: Sequence[Message]) -> Sequence[Message]:
     if webhook.type == Webhook.TYPE_ALERTMANAGER:
-        size, messages = ALERTMANAGER_GROUPS_MAX, sorted(messages, key=lambda each: bool(each.firing))
+        size = ALERTMANAGER_GROUPS_MAX
+        messages = sorted(messages, key=lambda message: bool(message.firing))
     elif webhook.type in _FOR_PROGRAMS or len(messages) <= SEPARATE_MESSAGES_MAX:
         return messages
     else:
         size = DIGEST_GROUPS_MAX
-    return [_joined(messages[start : start + size]) for start in range(0, len(messages), size)]
+    return [_join_messages(messages[start : start + size]) for start in range(0, len(messages), size)]
 
 
-def _joined(messages: Sequence[Message]) -> Message:
+def _join_messages(messages: Sequence[Message]) -> Message:
     return Message(
-        [alert for each in messages for alert in each.firing],
-        [alert for each in messages for alert in each.resolved],
-        [alert for each in messages for alert in each.affected],
-        [alert for each in messages for alert in each.superseded],
+        [alert for message in messages for alert in message.firing],
+        [alert for message in messages for alert in message.resolved],
+        [alert for message in messages for alert in message.affected],
+        [alert for message in messages for alert in message.superseded],
     )
 
 
@@ -173,7 +180,8 @@ def plan_delivered(draft: Draft, webhook: Webhook, message: Message) -> None:
         is_repetition = notice is not None and notice.sent_unix_ms and notice.alert.severity == alert.severity
         if not (is_repetition and webhook.type == Webhook.TYPE_ALERTMANAGER):
             after = deepcopy(notice) or _new_notice(webhook, alert)  # it may have been silenced on its way
-            after.sent_unix_ms, after.alert.severity = draft.now_unix_ms, alert.severity
+            after.sent_unix_ms = draft.now_unix_ms
+            after.alert.severity = alert.severity
             (draft.create if notice is None else draft.update)(after)
 
 
@@ -182,7 +190,7 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
 
     A cluster-wide heartbeat ignores the alerts of apps, which would mask an outage of the cluster itself.
     """
-    for alert in _concerning(webhook, store.table(Alert)):
+    for alert in _alerts_for(webhook, store.table(Alert)):
         if alert.state == Alert.STATE_FIRING and not alert.silenced_by:
             return f"held back while the alert {name_of(alert)} fires"
     for notice in store.table(Notice):
@@ -194,10 +202,10 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
     return ""
 
 
-def _concerning(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
+def _alerts_for(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
     of_apps = webhook.confined or webhook.only_app
-    found = (each for each in alerts if wants(webhook, each) and (of_apps or not each.app))
-    return sorted(found, key=lambda each: (each.since_unix_ms, each.meta.id))
+    found = (alert for alert in alerts if wants(webhook, alert) and (of_apps or not alert.app))
+    return sorted(found, key=lambda alert: (alert.since_unix_ms, alert.meta.id))
 
 
 def _owner(webhook: Webhook) -> tuple[str, str]:

@@ -46,14 +46,16 @@ def wants(webhook: Webhook, event: objects.Event) -> bool:
     if webhook.only_app not in ("", event.app):
         return False
     about_warning = event.warning or event.action == RECOVERED  # warnings include their recoveries
-    meant = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
-    return bool(meant.intersection(webhook.events)) or (about_warning and WARNING in (webhook.events or (WARNING,)))
+    matching_names = {ALL, event.kind, f"{event.kind}.{event.action.replace(' ', '-')}"}
+    return bool(matching_names.intersection(webhook.events)) or (
+        about_warning and WARNING in (webhook.events or (WARNING,))
+    )
 
 
 def wants_record(webhook: Webhook, record: AuditRecord) -> bool:
     if webhook.confined and record.meta.tenant != tenant_of(webhook):
         return False
-    return webhook.only_app in ("", record.app, *(each.app for each in record.objects))
+    return webhook.only_app in ("", record.app, *(subject.app for subject in record.objects))
 
 
 class WebhookSender:
@@ -112,12 +114,18 @@ class AuditSender:
         self._index = index
 
     def loop(self) -> Loop:
-        return webhook_loop("audit webhooks", self._context.store, lambda each: AUDIT in each.events, self._send_all)
+        return webhook_loop(
+            "audit webhooks", self._context.store, lambda webhook: AUDIT in webhook.events, self._send_all
+        )
 
     async def _send_all(self, webhook_id: str) -> None:
-        context, index, revision, failures = self._context, self._index, 0, 0
+        context = self._context
+        index = self._index
+        revision = 0
+        failures = 0
         while (webhook := context.store.get(Webhook, webhook_id)) is not None:
-            added, revision = index.added.next, max(revision, webhook.audit_revision)
+            added = index.added.next
+            revision = max(revision, webhook.audit_revision)
             page = index.page(revision, functools.partial(wants_record, webhook))
             if page.records:
                 answer = await deliver(context, webhook, Message(records=page.records))
@@ -126,7 +134,8 @@ class AuditSender:
                     await trio.sleep(answer.wait_s(AUDIT_RETRY_WAITS_S, failures))
                     failures += 1
                     continue
-            revision, failures = page.revision, 0
+            revision = page.revision
+            failures = 0
             if not index.has_more(revision):
                 await added.wait()
             await trio.sleep(AUDIT_GATHER_S if len(page.records) in range(1, PAGE_RECORDS) else 0)

@@ -17,7 +17,7 @@ from proto import objects_pb2 as objects
 from proto.alerts_pb2 import Alert
 from proto.webhooks_pb2 import Webhook
 from spec.audit import record_fields
-from spec.webhook_bodies import TEXT, Placeholders, content_type, filled
+from spec.webhook_bodies import TEXT, Placeholders, content_type, render_body
 
 ALERTMANAGER_REPEAT_S = 60.0
 ALERTMANAGER_VALID_MS = 15 * 60_000  # outlasts an election, or a restart of the only host
@@ -58,10 +58,10 @@ def request_for(message: Message, envelope: Envelope) -> Request:
 
 def mail_text(message: Message, cluster: str) -> tuple[str, str]:
     """Returns the subject and body of the e-mail."""
-    return _no_encoded_words(message.title(cluster)), text_of(message, Style(100_000))
+    return _break_mime_encoding(message.title(cluster)), text_of(message, Style(100_000))
 
 
-def _no_encoded_words(text: str) -> str:
+def _break_mime_encoding(text: str) -> str:
     """Breaks up MIME encoded words, since mail clients decode `=?utf-8?q?=0A?=` in a header to a line break."""
     return text.replace("=?", "=\u200b?")
 
@@ -71,12 +71,12 @@ def _no_mentions(text: str) -> str:
     return _MARKUP.sub("\\g<0>\u200b", text)
 
 
-def _plain(text: str) -> str:
+def _plain_line(text: str) -> str:
     """Returns the text as one line without markup, for Slack and compatible services."""
     return _no_mentions(html.escape(" ".join(text.splitlines()), quote=False))
 
 
-def _inert(text: str) -> str:
+def _disable_markup(text: str) -> str:
     """Disables markup for an unknown service, without HTML entities, which it might show literally."""
     return _LINK_OR_TAG.sub("<\u200b", _no_mentions(text))
 
@@ -85,7 +85,7 @@ def _utf16_units(text: str) -> int:
     return len(text.encode("utf-16-le")) // 2
 
 
-_SLACK = Style(4_000, _utf16_units, _plain)
+_SLACK = Style(4_000, _utf16_units, _plain_line)
 _DISCORD = Style(
     2_000,
     _utf16_units,
@@ -95,7 +95,7 @@ _DISCORD = Style(
 )
 _NTFY = Style(4_000, lambda text: len(text.encode()))  # from 4,096 bytes on, it becomes an attachment
 _TELEGRAM = Style(4_096, _utf16_units, _no_mentions)
-_TEMPLATE = Style(4_000, _utf16_units, _inert)
+_TEMPLATE = Style(4_000, _utf16_units, _disable_markup)
 
 
 def _as_json(url: str, body: object) -> Request:
@@ -104,9 +104,9 @@ def _as_json(url: str, body: object) -> Request:
 
 def _json(message: Message, envelope: Envelope) -> Request:
     """Builds the JSON request. Chat services show `text`. The time is in the body so that the signature covers it."""
-    names = [each.name for each in objects.Event.DESCRIPTOR.fields]
+    names = [field.name for field in objects.Event.DESCRIPTOR.fields]
     body: dict[str, Any] = {
-        "text": "\n".join(map(_plain, message.lines())),
+        "text": "\n".join(map(_plain_line, message.lines())),
         "cluster": envelope.cluster,
         "events": [{name: getattr(event, name) for name in names} for event in message.events],
         "sent_unix_ms": envelope.now_unix_ms,
@@ -148,7 +148,8 @@ def _slack(message: Message, envelope: Envelope) -> Request:
 
 def _discord(message: Message, envelope: Envelope) -> Request:
     """Builds the Discord request. Without `wait`, Discord reports success for a message that it then drops."""
-    url, text = urlsplit(envelope.url), _with_title(message, envelope, _DISCORD)
+    url = urlsplit(envelope.url)
+    text = _with_title(message, envelope, _DISCORD)
     query = url.query if "wait=" in url.query else f"{url.query}&wait=true".lstrip("&")
     body = {"content": text, "allowed_mentions": {"parse": []}, "flags": _DISCORD_NO_EMBEDS}
     return _as_json(url._replace(query=query).geturl(), body)
@@ -180,8 +181,8 @@ def _alertmanager(message: Message, envelope: Envelope) -> Request:
     """Builds the Alertmanager request. Resolved alerts come first, since a recurring problem has the same labels."""
     url = urlsplit(envelope.url)
     path = url.path.rstrip("/").removesuffix("/api/v2/alerts") + "/api/v2/alerts"
-    alerts = [_for_alertmanager(each, envelope, firing=False) for each in (*message.resolved, *message.superseded)]
-    alerts += [_for_alertmanager(each, envelope, firing=True) for each in message.firing]
+    alerts = [_for_alertmanager(alert, envelope, firing=False) for alert in (*message.resolved, *message.superseded)]
+    alerts += [_for_alertmanager(alert, envelope, firing=True) for alert in message.firing]
     return _as_json(url._replace(path=path).geturl(), alerts)
 
 
@@ -210,22 +211,23 @@ def _rfc_3339(unix_ms: int) -> str:
 
 
 def _template(message: Message, envelope: Envelope) -> Request:
-    first, message_id = next(iter(message.alerts), Alert()), message.id(envelope.webhook.meta.id)
+    first = next(iter(message.alerts), Alert())
+    message_id = message.id(envelope.webhook.meta.id)
     values = Placeholders(
         status=message.status,
-        title=_inert(message.title(envelope.cluster)),
+        title=_disable_markup(message.title(envelope.cluster)),
         text=text_of(message, _TEMPLATE),
         severity=message.severity,
         cluster=envelope.cluster,
         group=message.group or message_id,
         id=message_id,
         alert=first.meta.name,
-        subject=_inert(one_line(first.subject)),
+        subject=_disable_markup(one_line(first.subject)),
         app=first.app,
-        reason=_inert(one_line(first.reason)),
+        reason=_disable_markup(one_line(first.reason)),
         count=len(message.alerts or message.events),
     )
-    body = filled(envelope.template, envelope.headers, values).encode()
+    body = render_body(envelope.template, envelope.headers, values).encode()
     return Request(envelope.url, body, {"content-type": content_type(envelope.template, envelope.headers)})
 
 

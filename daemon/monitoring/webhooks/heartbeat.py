@@ -24,11 +24,12 @@ class Heartbeats:
 
     def loop(self) -> Loop:
         store = self._context.store
-        return webhook_loop("heartbeats", store, lambda each: each.type == Webhook.TYPE_HEARTBEAT, self._serve)
+        return webhook_loop("heartbeats", store, lambda webhook: webhook.type == Webhook.TYPE_HEARTBEAT, self._serve)
 
     async def _serve(self, webhook_id: str) -> None:
         while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
-            began_s, interval_s = trio.current_time(), webhook.interval_ms / 1000
+            began_s = trio.current_time()
+            interval_s = webhook.interval_ms / 1000
             answer = await self._beat(webhook)
             if answer.problem != webhook.problem:
                 await record_outcome(self._context, webhook, answer.problem)

@@ -57,7 +57,8 @@ class Server:
 
 async def send(server: Server, mail: Mail, refused: Guard) -> DeliveryResult:
     """Makes one attempt to send the mail."""
-    host, port = urlsplit(server.url).hostname or "", port_of(server.url)
+    host = urlsplit(server.url).hostname or ""
+    port = port_of(server.url)
     try:
         with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, refused), port) as connection:
             try:
@@ -92,7 +93,9 @@ class _Session(smtplib.SMTP):
 
     def __init__(self, connection: socket.socket, host: str, own_name: str) -> None:
         super().__init__(local_hostname=own_name)
-        self.sock, self._host, self._lines = connection, host, 0
+        self.sock = connection
+        self._host = host
+        self._lines = 0
 
     def getreply(self) -> tuple[int, bytes]:
         if self.file is None and self.sock is not None:
@@ -109,7 +112,8 @@ class _Session(smtplib.SMTP):
 
 class _Declined(Exception):
     def __init__(self, what: str, reply: tuple[int, bytes]) -> None:
-        self.what, (self.code, self.said) = what, reply
+        self.what = what
+        (self.code, self.said) = reply
 
 
 def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, bytes]:
@@ -120,7 +124,8 @@ def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, byte
 
 def _run_session(connection: socket.socket, server: Server, mail: Mail) -> DeliveryResult:
     """Runs the SMTP session, blocking. Raises OSError."""
-    parts, own_name = urlsplit(server.url), socket.gethostname()
+    parts = urlsplit(server.url)
+    own_name = socket.gethostname()
     host = parts.hostname or ""
     if "." not in own_name or own_name.startswith("localhost") or not own_name.isascii():  # which relays refuse
         own_name = mail.sender.rpartition("@")[2]
@@ -142,16 +147,16 @@ def _run_session(connection: socket.socket, server: Server, mail: Mail) -> Deliv
                 return DeliveryResult(f"{host} {problem}")
             return _submit(session, host, mail)
         except _Declined as error:
-            return _declined(host, error.what, error.code, error.said)
+            return _declined_result(host, error.what, error.code, error.said)
         except smtplib.SMTPResponseException as error:
-            return _declined(host, "the session", error.smtp_code, error.smtp_error)
+            return _declined_result(host, "the session", error.smtp_code, error.smtp_error)
 
 
-def _declined(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
-    words = said if isinstance(said, str) else said.decode(errors="replace")
+def _declined_result(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
+    text = said if isinstance(said, str) else said.decode(errors="replace")
     problem = f"{host} refuses {what} with status {code}" if code > 0 else f"{host} does not speak SMTP"
     return DeliveryResult(
-        problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=words
+        problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=text
     )
 
 
@@ -160,7 +165,8 @@ def _log_in(session: _Session, server: Server) -> str:
 
     smtplib's own login accepts only ASCII, and tries a wrong password several times.
     """
-    offered, user = session.esmtp_features.get("auth", "").upper().replace("=", " ").split(), server.user.encode()
+    offered = session.esmtp_features.get("auth", "").upper().replace("=", " ").split()
+    user = server.user.encode()
     if not isinstance(session.sock, ssl.SSLSocket):
         return "gets no password without TLS"
     if "PLAIN" in offered:
@@ -177,15 +183,15 @@ def _log_in(session: _Session, server: Server) -> str:
 
 def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
     _expect(f"the sender {mail.sender}", session.mail(mail.sender), 250)
-    replies = {each: session.rcpt(each) for each in mail.recipients}
-    declined = {each: reply for each, reply in replies.items() if reply[0] not in (250, 251)}
+    replies = {recipient: session.rcpt(recipient) for recipient in mail.recipients}
+    declined = {recipient: reply for recipient, reply in replies.items() if reply[0] not in (250, 251)}
     if len(declined) == len(replies):
         raise _Declined("all recipients", min(declined.values()))
-    code, said = _expect("the message", session.data(mail.encoded()), 250)
+    code, reply_text = _expect("the message", session.data(mail.encoded()), 250)
     with contextlib.suppress(OSError):  # it has the message
         assert session.sock is not None
         session.sock.settimeout(QUIT_S_MAX)
         session.quit()
     if declined:
-        return _declined(host, ", ".join(declined), *min(declined.values()), partly=True)
-    return DeliveryResult(status=f"status {code}", said=said.decode(errors="replace"))
+        return _declined_result(host, ", ".join(declined), *min(declined.values()), partly=True)
+    return DeliveryResult(status=f"status {code}", said=reply_text.decode(errors="replace"))

@@ -29,7 +29,8 @@ from spec.cluster_address import parse_env_file
 
 logger = logging.getLogger(__name__)
 
-HOOK_S_MAX, READ_HOOK_S_MAX = 60.0, 15.0
+HOOK_S_MAX = 60.0
+READ_HOOK_S_MAX = 15.0
 PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
 REGION_TIMEOUT_S = 10.0
 POLL_INTERVAL_S_MAX = 60.0
@@ -40,7 +41,9 @@ LastContact = Callable[[str], float | None]  # by a region's id: when it last an
 
 class AddressController:
     def __init__(self, voter: VoterContext, run_hook: RunHook, last_contact_s: LastContact) -> None:
-        self._voter, self._run_hook, self._last_contact_s = voter, run_hook, last_contact_s
+        self._voter = voter
+        self._run_hook = run_hook
+        self._last_contact_s = last_contact_s
 
     def loop(self) -> Loop:
         return Loop("cluster addresses", POLL_INTERVAL_S_MAX, self._work, wakes=changes_to("addresses"))
@@ -49,22 +52,24 @@ class AddressController:
         running: list[_AddressWorker] = []
 
         async def run(address: ClusterAddress) -> None:
-            running.append(one := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
+            running.append(worker := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
             try:
-                await one.run()
+                await worker.run()
             finally:
-                running.remove(one)
+                running.remove(worker)
 
         async def wake_all() -> None:
-            for each in running:
-                each.changed.set()
+            for worker in running:
+                worker.changed.set()
 
         await for_each(self._voter.store, ClusterAddress, run, wakes=_is_relevant, on_change=wake_all)
 
 
 def _is_relevant(batch: ChangeBatch) -> bool:
     tables = ("addresses", "nodes", "regions", "clusters")
-    return batch.resync or any(each.table in tables or each.id.startswith(FLOATING_PREFIX) for each in batch.changes)
+    return batch.resync or any(
+        change.table in tables or change.id.startswith(FLOATING_PREFIX) for change in batch.changes
+    )
 
 
 class _AddressWorker:
@@ -74,11 +79,15 @@ class _AddressWorker:
         self, voter: VoterContext, address: ClusterAddress, run_hook: RunHook, last_contact_s: LastContact
     ) -> None:
         self.changed = trio.Event()
-        self._voter, self._run_hook, self._last_contact_s = voter, run_hook, last_contact_s
+        self._voter = voter
+        self._run_hook = run_hook
+        self._last_contact_s = last_contact_s
         self._address = address
         self._status = AddressStatus()  # as it is to be stored
         self._status.CopyFrom(address.status)
-        self._hosts, self._regions, self._hook_schedule = HostSelector(), OtherRegions(address.dns_name), HookSchedule()
+        self._hosts = HostSelector()
+        self._regions = OtherRegions(address.dns_name)
+        self._hook_schedule = HookSchedule()
         self._heartbeat_needed = trio.Event()
 
     async def run(self) -> None:
@@ -118,14 +127,18 @@ class _AddressWorker:
         return list(self._status.hosts)
 
     def _refresh_dns_records(self, store: Store) -> list[str]:
-        address, status, regions = self._address, self._status, self._regions
+        address = self._address
+        status = self._status
+        regions = self._regions
         chosen = self._hosts.choose(store, address, trio.current_time())
-        self._set_hosts([store.table(objects.Node).by_id()[each] for each in chosen])
-        status.addresses[:] = of_family((each for found in chosen.values() for each in found), address)
+        self._set_hosts([store.table(objects.Node).by_id()[node_id] for node_id in chosen])
+        status.addresses[:] = of_family((address for found in chosen.values() for address in found), address)
         if address.all_regions:
             regions.follow(store.table(Region), self._is_heard)
             status.dark_regions[:], status.passive_regions[:] = regions.dark, regions.passive
-            status.awaited_regions[:] = [each for each in regions.awaited if each in regions.silent]
+            status.awaited_regions[:] = [
+                region_name for region_name in regions.awaited if region_name in regions.silent
+            ]
             if regions.needs_heartbeat:
                 self._heartbeat_needed.set()
             else:
@@ -142,7 +155,8 @@ class _AddressWorker:
         return last_contact_s is not None and trio.current_time() - last_contact_s < REGION_TIMEOUT_S
 
     async def _publish(self, wanted: list[str]) -> None:
-        address, status = self._address, self._status
+        address = self._address
+        status = self._status
         verb = ("assign", address.ip) if address.ip else ("set", f"{address.dns_name}.")
         try:
             await self._hook([*verb, *wanted], HOOK_S_MAX)
@@ -175,11 +189,10 @@ class _AddressWorker:
 
     async def _exchange_heartbeats(self) -> None:
         """Writes this region's TXT heartbeat and reads those of silent regions. Raises HookFailed."""
-        dns_name, regions = self._address.dns_name, self._regions
-        own, heartbeat = (
-            heartbeat_name(dns_name, cluster_of(self._voter.store).region),
-            heartbeat_of(new_id(), self._status.addresses),
-        )
+        dns_name = self._address.dns_name
+        regions = self._regions
+        own = heartbeat_name(dns_name, cluster_of(self._voter.store).region)
+        heartbeat = heartbeat_of(new_id(), self._status.addresses)
         began_s = trio.current_time()
         await self._hook(["set-txt", own, *heartbeat], HOOK_S_MAX)
         write_s = trio.current_time() - began_s
@@ -192,7 +205,7 @@ class _AddressWorker:
                 regions.leave_out(name)
 
     async def _get_txt_records(self, name: str) -> list[str]:
-        return [each.strip('"') for each in (await self._hook(["get-txt", name], READ_HOOK_S_MAX)).split()]
+        return [text.strip('"') for text in (await self._hook(["get-txt", name], READ_HOOK_S_MAX)).split()]
 
     async def _hook(self, arguments: Sequence[str], seconds_max: float) -> str:
         address = self._address

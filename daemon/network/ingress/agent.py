@@ -20,7 +20,7 @@ from daemon.node.host.conditions import PROXY
 from daemon.node.host.view import HostView
 from net.errors import NetworkError
 from net.probes.silent_hosts import SilentHosts
-from net.proxy.avoiding import avoiding
+from net.proxy.avoiding import avoid_silent_hosts
 from net.proxy.faults import PLANNER, ProxyPlanner
 from net.proxy.model import DesiredProxy, ProxySettings
 from net.proxy.passwords.process import PasswordChecker
@@ -38,8 +38,10 @@ from storage.errors import StorageFailure
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 1.0  # while a service uses the proxy
-FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX = 0.1, 15.0
-ROUTES_WAIT_S_MAX, CROSSINGS_WAIT_S_MAX = 60.0, 5.0
+FETCH_BACK_OFF_S_MIN = 0.1
+FETCH_BACK_OFF_S_MAX = 15.0
+ROUTES_WAIT_S_MAX = 60.0
+CROSSINGS_WAIT_S_MAX = 5.0
 
 
 class ProxyAgent:
@@ -56,17 +58,24 @@ class ProxyAgent:
     ) -> None:
         self.error = ""
         self.traffic = Traffic(settings, reports)
-        self._settings, self._view, self._reports = settings, view, reports
+        self._settings = settings
+        self._view = view
+        self._reports = reports
         self._secrets = ProxySecretCache(settings, sources, copies)
         self._desired = ProxyView(view, node_id, self._secrets.get)
-        self._open_proxy, self._silent_hosts = open_proxy, silent_hosts
+        self._open_proxy = open_proxy
+        self._silent_hosts = silent_hosts
         self._proxy: Proxy | None = None
-        self._planner, self._retries = self._new_planner(), RetrySchedule()
+        self._planner = self._new_planner()
+        self._retries = RetrySchedule()
         self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
         self._applied: DesiredProxy | None = None
-        self._fetch_at_s, self._fetch_backoff = 0.0, Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
-        self._wake, self._reconciled = trio.Event(), Signal()
-        self._running, self._stopped = trio.CancelScope(), trio.Event()
+        self._fetch_at_s = 0.0
+        self._fetch_backoff = Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
+        self._wake = trio.Event()
+        self._reconciled = Signal()
+        self._running = trio.CancelScope()
+        self._stopped = trio.Event()
         reports.proxy(0 if settings.folder.exists() else None)
 
     def changed(self) -> None:
@@ -128,7 +137,7 @@ class ProxyAgent:
         with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
             while self._desired.calls_other_regions(task):
                 planned = any(
-                    task.address in each.sources for each in (self._applied.crossings if self._applied else ())
+                    task.address in crossing.sources for crossing in (self._applied.crossings if self._applied else ())
                 )
                 if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
                     return
@@ -138,11 +147,11 @@ class ProxyAgent:
     async def _wait_for_leader(self) -> None:
         """Waits for a current view, or for a running proxy to exit: then the saved view is better than none."""
         envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
-        ran = [each.runs() for each in envoys]
+        ran = [envoy.runs() for envoy in envoys]
         # A proxy that runs is newer than the view that was saved.
         with trio.move_on_after(math.inf if any(ran) else LEADER_WAIT_S_MAX):
             while (
-                not (self._view.complete or self._view.corrects_endpoints) and [each.runs() for each in envoys] == ran
+                not (self._view.complete or self._view.corrects_endpoints) and [envoy.runs() for envoy in envoys] == ran
             ):
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await self._wake.wait()
@@ -150,13 +159,15 @@ class ProxyAgent:
 
     async def _reconcile(self) -> bool:
         """Reconciles once, and returns whether to poll again even if nothing changes."""
-        revision, error, desired = self._view.revision, "", None
+        revision = self._view.revision
+        error = ""
+        desired = None
         retry = self._retries.take(started_s := trio.current_time())
         try:
             if retry:
                 self._desired.retry()
             if (desired := self._desired.desired()) is not None:
-                desired = avoiding(desired, self._silent_hosts.node_ids)
+                desired = avoid_silent_hosts(desired, self._silent_hosts.node_ids)
             if (cluster := self._view.cluster) is not None:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
@@ -197,7 +208,9 @@ class ProxyAgent:
             if explanation := await self._explain(failure, desired, wanted):
                 raise NetworkError(explanation) from None
             await self._install(await self._planned_with_secrets(desired, False))
-        before, self._applied, self._explained = self._applied, desired, None
+        before = self._applied
+        self._applied = desired
+        self._explained = None
         if desired is not None and (fresh := desired.abortable - (before.abortable if before else frozenset())):
             await self._abort_connects(fresh)
 
@@ -222,10 +235,10 @@ class ProxyAgent:
 
     async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         before = self._secrets.outdated()
-        wanted = await self._planned(desired, retry)
+        wanted = await self._plan_configuration(desired, retry)
         if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
             while await self._secrets.fetch():  # fetched secrets may reveal that more are needed
-                wanted = await self._planned(desired, retry)
+                wanted = await self._plan_configuration(desired, retry)
             self._fetch_backoff.record(succeeded=not self._secrets.outdated())
             self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
         self._secrets.forget_unneeded()
@@ -240,7 +253,7 @@ class ProxyAgent:
             await trio.to_thread.run_sync(remove_proxy, self._settings)
             await trio.to_thread.run_sync(self._secrets.save_copy)
 
-    async def _planned(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
+    async def _plan_configuration(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         self._secrets.needed = set()
         if desired is None:
             self._planner = self._new_planner()  # it holds secrets
@@ -263,7 +276,9 @@ class ProxyAgent:
 
 
 def _serves_kept_tasks(desired: DesiredProxy) -> bool:
-    return any(each.kept and each.zone == desired.zone for of_one in desired.endpoints.values() for each in of_one)
+    return any(
+        endpoint.kept and endpoint.zone == desired.zone for of_one in desired.endpoints.values() for endpoint in of_one
+    )
 
 
 def remove_proxy(settings: ProxySettings) -> None:

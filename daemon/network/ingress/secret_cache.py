@@ -38,7 +38,8 @@ class ProxySecretCache:
         self._copied: bool | None = None  # not known
         self.needed: set[SecretName] = set()
         self.signer_pem = b""  # the CA that identities must be from; empty: not known
-        self._path, self._sources = settings.folder / "held", sources
+        self._path = settings.folder / "held"
+        self._sources = sources
         self._held: dict[tuple[int, str], ProxySecret] = {}
         self._unsaved = False
         try:
@@ -73,7 +74,7 @@ class ProxySecretCache:
                     with trio.fail_after(ASK_S_MAX):
                         self._take(
                             await source(
-                                ReadProxySecretsRequest(secrets=[ProxySecret(**each._asdict()) for each in names])
+                                ReadProxySecretsRequest(secrets=[ProxySecret(**name._asdict()) for name in names])
                             )
                         )
                 except (grpc.aio.AioRpcError, ConnectionError, Refused, trio.TooSlowError) as error:
@@ -92,7 +93,8 @@ class ProxySecretCache:
         """Writes the secrets to the proxy's folder, which must already be mounted in memory."""
         if self._unsaved:
             durable.write(self._path, self._serialised(), 0o600)
-            self._unsaved, self._copied = False, None
+            self._unsaved = False
+            self._copied = None
 
     def save_copy(self) -> None:
         """Writes or removes the copy on disk that survives a reboot. Blocking. Raises OSError."""
@@ -108,10 +110,10 @@ class ProxySecretCache:
         return ReadProxySecretsReply(secrets=self._held.values()).SerializeToString()
 
     def _take(self, reply: ReadProxySecretsReply) -> None:
-        for each in reply.secrets:
-            if each.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(each):
+        for secret in reply.secrets:
+            if secret.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(secret):
                 continue  # from a voter that is behind; the one that is held may still work
-            self._held[each.kind, each.id] = each
+            self._held[secret.kind, secret.id] = secret
             self._unsaved = True
 
     def _is_from_signer(self, identity: ProxySecret) -> bool:

@@ -23,7 +23,8 @@ from spec.formatting import bytes_text, names_text
 SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
-FAILING_SHARE, FAILING_PER_SECOND_MIN = 0.1, 0.3
+FAILING_SHARE = 0.1
+FAILING_PER_SECOND_MIN = 0.3
 LOW_MEMORY_CLEAR_SHARE = 0.7  # fraction of the limit below which the condition clears
 
 Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
@@ -31,7 +32,8 @@ Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_count
 
 class Traffic:
     def __init__(self, settings: ProxySettings, reports: Reports) -> None:
-        self._settings, self._reports = settings, reports
+        self._settings = settings
+        self._reports = reports
         self._samples: deque[tuple[float, dict[Flow, Counts]]] = deque(maxlen=int(WINDOW_S / SAMPLE_INTERVAL_S) + 1)
         self.failing: list[tuple[str, str]] = []  # service and route
         self._envoy: Envoy | None = None
@@ -67,14 +69,14 @@ class Traffic:
             return
         failing = sorted(
             {
-                (each.service, each.route)
-                for each in self._recent()
-                if each.errors_per_second >= max(FAILING_SHARE * each.requests_per_second, FAILING_PER_SECOND_MIN)
+                (flow.service, flow.route)
+                for flow in self._recent()
+                if flow.errors_per_second >= max(FAILING_SHARE * flow.requests_per_second, FAILING_PER_SECOND_MIN)
             }
         )
         if failing != self.failing:
             self.failing = failing
-            message = failing_text(["/".join(each) for each in failing])
+            message = failing_text(["/".join(flow) for flow in failing])
             conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing else []
             self._reports.conditions(FAILING_ROUTES, conditions)
 
@@ -95,13 +97,14 @@ class Traffic:
                 )
             )
         return ReadTrafficReply(
-            routes=(each for each in self._recent() if is_below(f"{each.service}/{each.route}", request.prefix))
+            routes=(flow for flow in self._recent() if is_below(f"{flow.service}/{flow.route}", request.prefix))
         )
 
     def _recent(self) -> Iterator[RouteTraffic]:
         if len(self._samples) < 2:
             return
-        (began_s, first), (ended_s, last) = self._samples[0], self._samples[-1]
+        (began_s, first) = self._samples[0]
+        (ended_s, last) = self._samples[-1]
         for flow, now in last.items():
             grown = now.since(first.get(flow, Counts()))
             if requests := sum(grown.by_class.values()):

@@ -19,7 +19,7 @@ from daemon.network.ingress.auth import check_auth
 from daemon.network.ingress.certificates.own_certificate_expiry import certificate_warnings
 from daemon.network.ingress.sample_host import sample_proxy, sample_services
 from daemon.node.config.settings import proxy_settings
-from daemon.node.errors import Kind, Refused, about
+from daemon.node.errors import Kind, Refused, refusals_at
 from daemon.node.identity.file_sealing import content_of
 from daemon.state.tenants import isolated_tenant
 from daemon.state.transitions import is_leaving
@@ -86,10 +86,15 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
     if not serves_http:
         return []
     given: Contents = {(file.kind, file.name): file.content for file in app.files}
-    tenant, services = app.tenant or DEFAULT_TENANT, dict(app.services)
+    tenant = app.tenant or DEFAULT_TENANT
+    services = dict(app.services)
     if chosen := with_dependencies(services, only):
         stored = context.store.table(objects.Service).by("app", (tenant, app.name))
-        services |= {each.meta.name: each.spec for each in stored if not (is_leaving(each) or each.meta.name in chosen)}
+        services |= {
+            service.meta.name: service.spec
+            for service in stored
+            if not (is_leaving(service) or service.meta.name in chosen)
+        }
     used, contents = await _validate(context, tenant, app.name, services, given)
     return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
 
@@ -97,12 +102,20 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
 async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> list[str]:
     """Validates the routes that use a new version of a secret or config. Returns warnings. Raises Refused."""
     warnings: list[str] = []
-    table, tenant, key = context.store.table(objects.Service), file.meta.tenant, (file.kind, file.meta.name)
-    users = (each for each in table if any((one.kind, one.name) == key for one in proxy_files(each.spec.http)))
-    for app in sorted({each.app for each in users if each.meta.tenant == tenant}):
-        specs = {each.meta.name: each.spec for each in table.by("app", (tenant, app)) if not is_leaving(each)}
+    table = context.store.table(objects.Service)
+    tenant = file.meta.tenant
+    key = (file.kind, file.meta.name)
+    users = (
+        service for service in table if any((file.kind, file.name) == key for file in proxy_files(service.spec.http))
+    )
+    for app in sorted({user.app for user in users if user.meta.tenant == tenant}):
+        specs = {
+            service.meta.name: service.spec for service in table.by("app", (tenant, app)) if not is_leaving(service)
+        }
         used, contents = await _validate(context, tenant, app, specs, {key: content})
-        changed = (tls for tls in used if key in ((each.kind, each.name) for each in (tls.certificate, tls.key)))
+        changed = (
+            tls for tls in used if key in ((tls_file.kind, tls_file.name) for tls_file in (tls.certificate, tls.key))
+        )
         warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())
     return list(dict.fromkeys(warnings))
 
@@ -111,9 +124,11 @@ async def _validate(
     context: VoterContext, tenant: str, app: str, specs: Mapping[str, objects.ServiceSpec], given: Contents
 ) -> tuple[list[RouteTls], dict[str, bytes]]:
     """Validates the routes; returns their user-supplied certificates and the content of all files by id."""
-    identity, contents, https = context.identity, {}, {name: spec.http for name, spec in specs.items()}
+    identity = context.identity
+    contents = {}
+    https = {name: spec.http for name, spec in specs.items()}
     if isolated_tenant(context.store, tenant) is not None:
-        with about(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
+        with refusals_at(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
             check_size(context.store, tenant, app, https, given)
     services = sample_services(tenant, app, specs)
     deployed = context.store.table(objects.Service).by("app", (tenant, app))
@@ -127,7 +142,7 @@ async def _validate(
         elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
-    own = [deepcopy(route.tls) for each in services for route in each.http.routes if route.tls.certificate.name]
+    own = [deepcopy(route.tls) for service in services for route in service.http.routes if route.tls.certificate.name]
     try:
         problem = await trio.to_thread.run_sync(
             first_problem, services, contents, proxy_settings(context.config), limiter=_validators
@@ -135,7 +150,7 @@ async def _validate(
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error
     if problem:
-        with about(problem.path):
+        with refusals_at(problem.path):
             raise Refused(problem.message)
     return own, contents
 
@@ -150,8 +165,10 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], g
             return len(given[kind, name])
         return (newest_of(store, tenant, kind, name) or objects.TaskFile()).size_bytes
 
-    services = (each for each in store.table(objects.Service) if each.meta.tenant == tenant and not each.removing)
-    every = [*https.values(), *(each.spec.http for each in services if each.app != app)]
+    services = (
+        service for service in store.table(objects.Service) if service.meta.tenant == tenant and not service.removing
+    )
+    every = [*https.values(), *(service.spec.http for service in services if service.app != app)]
     size_bytes = sum(_route_bytes(route, file_bytes) for http in every for route in http.routes)
     if size_bytes > TENANT_BYTES_MAX:
         raise Refused(
@@ -164,9 +181,9 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], g
 def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType, str], int]) -> int:
     own = deepcopy(route)
     own.ClearField("hosts")
-    files = (*files_of_route(route), *(each for each in (route.tls.certificate, route.tls.key) if each.name))
+    files = (*files_of_route(route), *(file for file in (route.tls.certificate, route.tls.key) if file.name))
     fetched = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0
-    return (own.ByteSize() + fetched + sum(file_bytes(each.kind, each.name) for each in files)) * len(hosts_of(route))
+    return (own.ByteSize() + fetched + sum(file_bytes(file.kind, file.name) for file in files)) * len(hosts_of(route))
 
 
 def first_problem(
@@ -187,8 +204,8 @@ def first_problem(
             routes[-1][1].MergeFrom(route)
         service.http.ClearField("routes")
     digests = digests_of(routes, services, contents, settings)
-    routes = [each for each, digest in zip(routes, digests, strict=True) if digest not in _accepted]
-    whole_services = {each.service: deepcopy(each) for each in services}
+    routes = [route for route, digest in zip(routes, digests, strict=True) if digest not in _accepted]
+    whole_services = {service.service: deepcopy(service) for service in services}
 
     def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
         findings = Diagnostics()

@@ -12,7 +12,7 @@ from daemon.state import lookup
 from daemon.state.endpoints import frontend_of
 from daemon.state.tenants import isolated_tenants
 from net.addresses import ipv4_of
-from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, Verdict, World, within
+from net.firewall.policy import HOST, OUTSIDE, TASK, Connection, Party, Policies, PolicyEvaluator, Verdict, is_in_cidr
 from net.model import Frontend
 from net.policy import PROTOCOLS
 from proto import control_pb2 as control
@@ -32,7 +32,8 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
         raise Refused(f"{protocol!r} is no protocol to test: use {', '.join((*PROTOCOLS, *_PORTLESS))}")
     if request.port > 65_535 or (not request.port and protocol in PROTOCOLS):
         raise Refused(f"give a port of {request.target}, 1 to 65535, or --icmp")
-    source, target = party_of(store, request.source), party_of(store, request.target)
+    source = party_of(store, request.source)
+    target = party_of(store, request.target)
     if target.kind == HOST or (source.kind == OUTSIDE and target.kind == OUTSIDE):
         raise Refused(f"policies say nothing of the way from {source.label} to {target.label}: name a service or task")
     if source == target and source.kind == TASK and request.source == request.target and "." not in request.source:
@@ -51,8 +52,8 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
     values = (policy_value(policy) for policy in unfiltered(store).table(objects.Policy))
     shown = store.table(objects.Policy)
-    policies = (each if each.policy_id in shown else replace(each, name=_HIDDEN) for each in values)
-    return World(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
+    policies = (policy if policy.policy_id in shown else replace(policy, name=_HIDDEN) for policy in values)
+    return PolicyEvaluator(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
 
 
 def networks_of(store: Store) -> dict[str, objects.Network]:
@@ -116,22 +117,25 @@ def party_of_service(store: Store, service: objects.Service) -> Party:
 
 
 def _by_address(store: Store, address: str) -> Party:
-    ours = address
+    cluster_address = address
     for cluster in store.table(objects.Cluster):
         if ":" in address:
-            ours = ipv4_of(cluster.network.ipv6_prefix, address) or address
-    tasks = store.table(objects.Task).by("address", ours)
+            cluster_address = ipv4_of(cluster.network.ipv6_prefix, address) or address
+    tasks = store.table(objects.Task).by("address", cluster_address)
     for task in tasks:
         return party_of_task(store, task)
     for service in store.table(objects.Service):
-        if service.vip and service.vip == ours:
+        if service.vip and service.vip == cluster_address:
             return party_of_service(store, service)
     for node in store.table(objects.Node):
-        if ours in (node.address, node.network.tunnel_address):
+        if cluster_address in (node.address, node.network.tunnel_address):
             return Party(HOST, node.address, f"host {node.meta.name}")
-    for cluster in store.table(objects.Cluster) if store is not unfiltered(store) else ():
-        if within(ours, cluster.network.host_pool) or within(ours, cluster.network.vip_pool):
-            raise hidden_address(address)
+    if store is not unfiltered(store):
+        for cluster in store.table(objects.Cluster):
+            if is_in_cidr(cluster_address, cluster.network.host_pool) or is_in_cidr(
+                cluster_address, cluster.network.vip_pool
+            ):
+                raise hidden_address(address)
     return Party(OUTSIDE, address, address)
 
 

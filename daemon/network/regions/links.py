@@ -19,7 +19,7 @@ from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity import keys
 from daemon.node.identity.certificates import certificate_pem, load_certificate, validity_unix_ms
-from daemon.node.join_port.client import ask
+from daemon.node.join_port.client import request_join_port
 from daemon.state.rehearsal import is_rehearsal
 from proto.accounts_api_pb2 import AccountProof, ExchangeRequest, VoterAddress
 from proto.contexts_pb2 import GetContextReply, GetContextRequest
@@ -68,7 +68,8 @@ class Links:
     """Pools the links to peers. Methods raise Refused: DENIED if the peer rejects the ticket, else UNAVAILABLE."""
 
     def __init__(self, voter: VoterContext, sockets: Sockets) -> None:
-        self._voter, self._sockets = voter, sockets
+        self._voter = voter
+        self._sockets = sockets
         self._current: dict[str, Link] = {}  # by the region's id, as are the next two
         self._connecting: dict[str, trio.Lock] = {}
         self._failed: dict[str, VoterAddress] = {}
@@ -107,8 +108,8 @@ class Links:
         """Connects to the first voter that answers and has a leader."""
         if is_rehearsal(self._voter.store):  # the peer would think that the original cluster has moved here
             raise Refused(HELD_BACK, Kind.UNAVAILABLE)
-        listed = {_endpoint(each): each for each in (*region.fixed_addresses, *region.report.voters)}
-        addresses = sorted(listed.values(), key=lambda each: each == self._failed.get(region.meta.id))
+        listed = {_endpoint(address): address for address in (*region.fixed_addresses, *region.report.voters)}
+        addresses = sorted(listed.values(), key=lambda address: address == self._failed.get(region.meta.id))
         found: list[Link] = []
         problems = {place: Refused("no answer", Kind.UNAVAILABLE) for place in listed}
 
@@ -128,9 +129,9 @@ class Links:
                         await failed.wait()
         if found:
             return found[0]
-        if denied := next((each for each in problems.values() if each.kind is Kind.DENIED), None):
+        if denied := next((problem for problem in problems.values() if problem.kind is Kind.DENIED), None):
             raise denied
-        text = "; ".join(f"{place}: {each.message}" for place, each in problems.items())
+        text = "; ".join(f"{place}: {problem.message}" for place, problem in problems.items())
         raise Refused(text[:PROBLEM_CHARACTERS_MAX] or "none of its voters has a public address", Kind.UNAVAILABLE)
 
     async def run(self) -> None:
@@ -161,7 +162,7 @@ class Links:
         await call(link.channel.close(None))
 
     async def _open_link(self, region: Region, own: RegionTickets, address: VoterAddress) -> Link:
-        ca_pem, own_pem = await self._certified(region, own, address)
+        ca_pem, own_pem = await self._credentials_for(region, own, address)
         place = host_port_text(address.host, address.api_port)
         channel = self._voter.peers.foreign_channel(place, ca_pem, own_pem, own.key_pem, CONNECT_S_MAX)
         link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
@@ -171,9 +172,10 @@ class Links:
             await _probe(link, CONNECT_S_MAX)
         return link
 
-    async def _certified(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
+    async def _credentials_for(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
         """Returns the peer's CAs, and a client certificate from the newest of them."""
-        ticket, request_pem = own.ticket, keys.certificate_request_pem(keys.load_private_key(own.key_pem))
+        ticket = own.ticket
+        request_pem = keys.certificate_request_pem(keys.load_private_key(own.key_pem))
         masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
         proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
         request = JoinRequest(exchange=ExchangeRequest(certificate_request_pem=request_pem, account=proof))
@@ -187,7 +189,9 @@ class Links:
 
         try:
             place = address.host, address.join_port
-            reply, greeting = await ask(*place, _cas(region), request, clock.unix_ms(), self._sockets, is_due)
+            reply, greeting = await request_join_port(
+                *place, _cas(region), request, clock.unix_ms(), self._sockets, is_due
+            )
         except Refused as refused:
             raise Refused(_join_port_problem(refused), Kind.UNAVAILABLE) from refused
         except UnicodeError:
@@ -220,7 +224,7 @@ def failure_of(error: grpc.aio.AioRpcError) -> Refused:
 
 
 def printable(text: str) -> str:
-    return "".join(each if each.isprintable() else " " for each in text[:PROBLEM_CHARACTERS_MAX])
+    return "".join(character if character.isprintable() else " " for character in text[:PROBLEM_CHARACTERS_MAX])
 
 
 async def _probe(link: Link, seconds_max: float) -> None:
@@ -247,7 +251,7 @@ def _endpoint(address: VoterAddress) -> str:
 
 
 def _join_port_problem(refused: Refused) -> str:
-    """Rewords an error of `ask`, whose messages are written for a joining host."""
+    """Rewords an error of `request_join_port`, whose messages are written for a joining host."""
     if isinstance(cause := refused.__cause__, OSError):
         return (cause.strerror or "it cannot be reached").lower()
     if refused.kind is Kind.DENIED:

@@ -42,7 +42,7 @@ def find_region(store: Store, name: str) -> Region:
         return region
     if name and name == cluster_of(store).region:
         raise Refused(f"{name} is this region itself", Kind.NOT_POSSIBLE)
-    near = did_you_mean(name[:64], (each.meta.name for each in store.table(Region)))
+    near = did_you_mean(name[:64], (region.meta.name for region in store.table(Region)))
     raise Refused(f"there is no region {name[:64]!r}{near}; `fairway region ls` lists them", Kind.NOT_FOUND)
 
 
@@ -89,7 +89,8 @@ def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: 
 
 def plan_pair(draft: Draft, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal) -> None:
     """Completes a pairing on the inviting side, at the first exchange."""
-    name, offered = cluster_of(draft.store).region, request.offered
+    name = cluster_of(draft.store).region
+    offered = request.offered
     if not request.HasField("offered") or not invited.expires_unix_ms:
         raise Refused(f"region {name} is not paired with the caller; pair them again", Kind.NOT_POSSIBLE)
     if request.callee_name != name:
@@ -119,21 +120,24 @@ def new_region(ticket: Ticket, account_id: str, now_unix_ms: int) -> Region:
     )
 
 
-def with_report(region: Region, told: api.ExchangeReportsRequest | api.ExchangeReportsReply) -> Region:
+def with_report(region: Region, reported: api.ExchangeReportsRequest | api.ExchangeReportsReply) -> Region:
     """Returns a copy of the region with the received report. Raises Refused."""
     after = deepcopy(region)
-    if told.HasField("report"):
-        after.report.CopyFrom(sanitized_report(region, told.report))
-        after.report_sha256 = told.report_sha256[:SHA256_BYTES]
+    if reported.HasField("report"):
+        after.report.CopyFrom(sanitized_report(region, reported.report))
+        after.report_sha256 = reported.report_sha256[:SHA256_BYTES]
         if not region.HasField("report"):  # from now on, its voters' addresses come from its reports
             del after.fixed_addresses[:]
-            after.fixed_addresses.extend(each for each in region.fixed_addresses if each not in after.report.voters)
+            after.fixed_addresses.extend(
+                address for address in region.fixed_addresses if address not in after.report.voters
+            )
     return after
 
 
 def plan_update(draft: Draft, request: api.UpdateRegionRequest) -> api.RegionReply:
     before = find_region(draft.store, request.name)
-    region, known = deepcopy(before), [*before.report.voters, *before.fixed_addresses, VoterAddress()]
+    region = deepcopy(before)
+    known = [*before.report.voters, *before.fixed_addresses, VoterAddress()]
     del region.fixed_addresses[:]
     for given in request.addresses:
         region.fixed_addresses.append(known[0])
@@ -156,7 +160,9 @@ def plan_remove(draft: Draft, region: Region, revocation_key: bytes) -> None:
 def revoked_regions(store: Store) -> list[Region]:
     """Returns the regions whose account is revoked or gone, through `auth revoke` or a restore."""
     accounts = {region.meta.id: store.get(Account, region.account_id) for region in store.table(Region)}
-    return [each for each in store.table(Region) if (own := accounts[each.meta.id]) is None or own.revoked_unix_ms]
+    return [
+        region for region in store.table(Region) if (own := accounts[region.meta.id]) is None or own.revoked_unix_ms
+    ]
 
 
 def _take_own_name(draft: Draft, given: str) -> str:
@@ -191,7 +197,8 @@ def _invitation(
         raise Refused("no voter has a public address; say with --address where to reach one", Kind.NOT_POSSIBLE)
     ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
     ticket.region, ticket.cluster_id = own_name, cluster_of(store).meta.id
-    account.secret_sha256, account.invitation_expires_unix_ms = tickets.digest(ticket.secret), expires_unix_ms
+    account.secret_sha256 = tickets.digest(ticket.secret)
+    account.invitation_expires_unix_ms = expires_unix_ms
     account.created_by = actor
     return account, ticket
 
@@ -214,7 +221,8 @@ def _check_ticket(ticket: Ticket) -> None:
 def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
     """Refuses conflicts and deletes leftovers of a pairing that the same cluster ended. Both sides see the messages."""
     store = draft.store
-    name, regions = ticket.region, store.table(Region)
+    name = ticket.region
+    regions = store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:
         raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
     same = regions.unique("cluster", ticket.cluster_id)
@@ -230,7 +238,7 @@ def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
     if same is not None:
         draft.delete(same)
     names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
-    for former in filter(None, (store.table(Account).unique("name", each) for each in names)):
+    for former in filter(None, (store.table(Account).unique("name", name) for name in names)):
         if former.kind != Account.KIND_REGION:
             raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
         draft.delete(former)

@@ -26,11 +26,12 @@ from proto.rules.paths import Path, site_address, zone_of
 logger = logging.getLogger(__name__)
 
 CHECK_S = 2.0  # the kernel sends no events for changes to a WireGuard device
-CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX = 0.02, 60.0  # at most 2% of the time goes into reading the device back
+CHECK_DUTY_CYCLE_MAX = 0.02  # at most 2% of the time goes into reading the device back
+CHECK_S_MAX = 60.0
 LINGER_S = 5.0  # a former peer is kept this long, so that it can learn why it was dropped (e.g. it was removed)
 
 
-async def _nothing(_node_ids: Collection[str]) -> None:
+async def _ignore(_node_ids: Collection[str]) -> None:
     pass
 
 
@@ -41,7 +42,7 @@ class TunnelAgent:
         self, identity: Identity, peer_addresses: PeerAddresses, open_tunnel: Callable[[], SiteTunnel]
     ) -> None:
         self.problem = ""  # why the tunnel is down; empty if it works
-        self.on_rerouted: Callable[[Collection[str]], Awaitable[None]] = _nothing
+        self.on_rerouted: Callable[[Collection[str]], Awaitable[None]] = _ignore
         self._identity = identity
         self.peer_addresses = peer_addresses
         self._open_tunnel = open_tunnel
@@ -78,7 +79,9 @@ class TunnelAgent:
         await self._remove()
 
     async def _remove(self) -> None:
-        tunnel, self._tunnel, self.problem = self._tunnel, None, ""
+        tunnel = self._tunnel
+        self._tunnel = None
+        self.problem = ""
         if tunnel is not None:
             try:
                 await trio.to_thread.run_sync(tunnel.remove)
@@ -89,16 +92,20 @@ class TunnelAgent:
 
     async def _reconcile(self) -> set[str]:
         async with self._lock:
-            local, sites = self.peer_addresses.own, self.peer_addresses.sites
+            local = self.peer_addresses.own
+            sites = self.peer_addresses.sites
             if sites is None and self._plan_inputs is None:
                 return set()
             if sites is None:
-                rerouted, self._tunnelled = self._tunnelled, set()
+                rerouted = self._tunnelled
+                self._tunnelled = set()
                 self._plan_inputs, self._peers = None, KeyedCollection(PEER_KEY)
-                self._nodes, self._leaving = ChangeTracker(node_key), {}
+                self._nodes = ChangeTracker(node_key)
+                self._leaving = {}
                 await self._remove()
             elif local is None:  # this node was removed; keep the tunnel, so that its tasks' traffic stays encrypted
-                rerouted, self._check_at_s = set(), ticker.next_tick(CHECK_S)
+                rerouted = set()
+                self._check_at_s = ticker.next_tick(CHECK_S)
             else:
                 rerouted = self._plan(local, sites.relay_node_id)
                 await self._apply(local)
@@ -107,15 +114,18 @@ class TunnelAgent:
 
     def _plan(self, local: objects.Node, relay_id: str) -> set[str]:
         """Returns the hosts whose path has changed between direct and the tunnel."""
-        inputs, now_s = (zone_of(local), bool(local.public_address), relay_id), trio.current_time()
+        inputs = (zone_of(local), bool(local.public_address), relay_id)
+        now_s = trio.current_time()
         changes = self._nodes.advance(self.peer_addresses.nodes)
         if inputs_changed := inputs != self._plan_inputs:
             changes = [
                 *((before, None) for before, after in changes if after is None),
-                *((None, e) for e in self.peer_addresses.nodes),
+                *((None, node) for node in self.peer_addresses.nodes),
             ]
         self._plan_inputs = inputs
-        rerouted, upserts, removed = set(), [], []
+        rerouted = set()
+        upserts = []
+        removed = []
         for before, after in changes:
             node = after or before
             assert node is not None
@@ -136,7 +146,7 @@ class TunnelAgent:
                 upserts.append(replace(known, peer=known.peer._replace(inner=address)))
                 self._leaving[address] = now_s + LINGER_S, upserts[-1]
         expired = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
-        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(each)[1] for each in expired)])
+        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(node_id)[1] for node_id in expired)])
         return rerouted
 
     async def _apply(self, local: objects.Node) -> None:
@@ -144,7 +154,8 @@ class TunnelAgent:
         desired = DesiredTunnel(
             key, site_address(local), local.address, self._peers, self.peer_addresses.has_cluster_view
         )
-        began_s, problem = trio.current_time(), ""
+        began_s = trio.current_time()
+        problem = ""
         compare = began_s >= self._check_at_s
         try:
             self._tunnel = self._tunnel or self._open_tunnel()

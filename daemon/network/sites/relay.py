@@ -24,7 +24,8 @@ def plan_relay(draft: Draft) -> None:
     store = draft.store
     nodes = store.table(objects.Node)
     for cluster in filter(is_stretched, store.table(objects.Cluster)):
-        present, drawbacks = nodes.get(cluster.sites.relay_node_id), partial(_drawbacks, _unreached(store))
+        present = nodes.get(cluster.sites.relay_node_id)
+        drawbacks = partial(_drawbacks, _unreachable_hosts(store))
         if present is not None and present.public_address and not any(drawbacks(present)[:-1]):
             candidates = [present, *nodes.where(_is_preferred)]
         else:
@@ -40,14 +41,14 @@ def _is_preferred(node: objects.Node) -> bool:
     return bool(node.public_address) and node.meta.labels.get(RELAY_LABEL) == "true"
 
 
-def _unreached(store: Store) -> set[str]:
+def _unreachable_hosts(store: Store) -> set[str]:
     """Returns the ids of hosts that most private hosts fail to probe, for example because of a firewall."""
     nodes = store.table(objects.Node)
     votes = Counter(
-        each.node_id
+        condition.node_id
         for node in nodes.where(_reports_probe_failure)
-        for each in node.conditions
-        if each.kind == UNDERLAY_PATH
+        for condition in node.conditions
+        if condition.kind == UNDERLAY_PATH
     )
     hidden_count = len(nodes.where(_is_private_and_up)) if votes else 0
     return {node_id for node_id, count in votes.items() if 2 * count > hidden_count}
@@ -58,7 +59,7 @@ def _is_private_and_up(node: objects.Node) -> bool:
 
 
 def _reports_probe_failure(node: objects.Node) -> bool:
-    return _is_private_and_up(node) and any(each.kind == UNDERLAY_PATH for each in node.conditions)
+    return _is_private_and_up(node) and any(condition.kind == UNDERLAY_PATH for condition in node.conditions)
 
 
 def _drawbacks(unreached: Container[str], node: objects.Node) -> tuple[bool, ...]:

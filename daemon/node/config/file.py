@@ -17,7 +17,7 @@ from spec.encodings import NotText, read_text
 FILE_BYTES_MAX = 1 << 20
 
 _TABLES: dict[str, type[Any]] = typing.get_type_hints(Config)
-_WORDS = {str: "text in quotes", int: "a whole number", bool: "true or false", Path: "a path in quotes"}
+_TYPE_NAMES = {str: "text in quotes", int: "a whole number", bool: "true or false", Path: "a path in quotes"}
 
 
 def load(path: Path | None = None) -> Config:
@@ -76,7 +76,7 @@ class _Reader:
         for key, raw in content.items():
             if key not in fields:
                 self._unknown(table, key, f"{key!r} in [{table}]", fields)
-            value = self._typed(table, key, hints[key], raw)
+            value = self._convert_value(table, key, hints[key], raw)
             error = fields[key].metadata[CHECK](value)
             if error is not None:
                 self._fail(table, key, f"{key} in [{table}]: {error}")
@@ -86,7 +86,7 @@ class _Reader:
                 self._fail(table, "", f"{key} is missing in [[{table}]]")
         return kind(**values)
 
-    def _typed(self, table: str, key: str, kind: Any, raw: Any) -> Any:
+    def _convert_value(self, table: str, key: str, kind: Any, raw: Any) -> Any:
         if kind is int and isinstance(raw, int) and not isinstance(raw, bool):
             return raw
         if (kind is str and isinstance(raw, str)) or (kind is bool and isinstance(raw, bool)):
@@ -100,7 +100,7 @@ class _Reader:
             return tuple(self._table(f"{table}.{key}", entry, item) for item in raw)
         if listed and isinstance(raw, list) and all(isinstance(item, str) for item in raw):
             return tuple(raw)
-        wanted = 'a list of texts, as in ["one", "two"]' if listed else _WORDS[kind]
+        wanted = 'a list of texts, as in ["one", "two"]' if listed else _TYPE_NAMES[kind]
         self._fail(table, key, f"{key} in [{table}] must be {wanted}, not {raw!r}")
         raise AssertionError("not reached")
 
@@ -159,7 +159,8 @@ class _Reader:
 
         A simple scan is enough: the result only decorates messages about a document that has been parsed already.
         """
-        current, header = "", None
+        current = ""
+        header = None
         for number, line in enumerate(self._lines, 1):
             heading = re.match(r"\s*\[+\s*([^\]\s]+)\s*\]+", line)
             if heading:

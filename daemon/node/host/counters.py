@@ -53,10 +53,11 @@ class HostCounters:
 def read_host(config: Config) -> HostCounters:
     """Reads the host's counters. Blocks."""
     stat = kernel_text("/proc/stat")
-    ticks, per_s = stat.partition("\n")[0].split()[1:], os.sysconf("SC_CLK_TCK")
+    ticks = stat.partition("\n")[0].split()[1:]
+    per_s = os.sysconf("SC_CLK_TCK")
     memory = kernel_text("/proc/meminfo")
     total, available, swap, swap_free = (
-        1024 * _after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")
+        1024 * _number_after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")
     )
     return HostCounters(
         cores=stat.count("\ncpu"),
@@ -66,8 +67,8 @@ def read_host(config: Config) -> HostCounters:
         swap_bytes=swap,
         swap_used_bytes=swap - swap_free,
         load=os.getloadavg(),
-        boot_unix_s=_after(stat, "btime "),
-        oom_kills=_after(kernel_text("/proc/vmstat"), "oom_kill "),
+        boot_unix_s=_number_after(stat, "btime "),
+        oom_kills=_number_after(kernel_text("/proc/vmstat"), "oom_kill "),
         interfaces=dict(uplinks(kernel_text("/proc/self/net/dev"), config.network.interface_prefix)),
         devices=dict(block_devices(kernel_text("/proc/diskstats"))),
         pressure=host_pressure(),
@@ -80,20 +81,25 @@ def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
     Container interfaces come and go, and their external traffic is also counted on another interface.
     """
     left_out = (own_prefix, "veth", "docker", "br-", "cali", "cni")
-    return ((name, each) for name, each in interfaces_of(text) if name != "lo" and not name.startswith(left_out))
+    return (
+        (name, counters) for name, counters in interfaces_of(text) if name != "lo" and not name.startswith(left_out)
+    )
 
 
 def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tuple[str, DeviceCounters]]:
     """Yields the counters of whole disks. Partitions, loop, RAID and mapper devices would count bytes twice."""
-    for words in map(str.split, text.splitlines()):
-        if len(words) < 13 or words[2].startswith("loop"):
+    for fields in map(str.split, text.splitlines()):
+        if len(fields) < 13 or fields[2].startswith("loop"):
             continue
-        if (folder / words[2].replace("/", "!") / "device").exists():
-            reads, read, writes, written, busy_ms = (int(words[at]) for at in (3, 5, 7, 9, 12))
-            yield words[2], DeviceCounters(reads, read * _SECTOR_BYTES, writes, written * _SECTOR_BYTES, busy_ms / 1000)
+        if (folder / fields[2].replace("/", "!") / "device").exists():
+            reads, read, writes, written, busy_ms = (int(fields[at]) for at in (3, 5, 7, 9, 12))
+            yield (
+                fields[2],
+                DeviceCounters(reads, read * _SECTOR_BYTES, writes, written * _SECTOR_BYTES, busy_ms / 1000),
+            )
 
 
-def _after(text: str, start: str) -> int:
+def _number_after(text: str, start: str) -> int:
     """Returns the first number on the line that begins with `start`, or 0."""
-    words = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
-    return int(words[0]) if words and words[0].isdecimal() else 0
+    fields = f"\n{text}".partition(f"\n{start}")[2].partition("\n")[0].split()
+    return int(fields[0]) if fields and fields[0].isdecimal() else 0

@@ -9,8 +9,11 @@ from proto.objects_pb2 import Endpoint
 
 
 class Endpoints:
-    """Other hosts avoid the tasks of an unreachable host, and that host uses only its own. A service that would be
-    left without a task keeps them all: a call that may fail is better than one that must."""
+    """Selects the endpoints that this host sends traffic to.
+
+    Other hosts avoid the tasks of an unreachable host, and that host uses only its own. A service that would be left
+    without a task keeps them all: a call that may fail is better than one that must.
+    """
 
     def __init__(self) -> None:
         self.told: dict[str, HostItem] = {}  # by key, as the leader sent them
@@ -45,7 +48,9 @@ class Endpoints:
         preferred = own if any(map(self._is_wanted, own & self._unreachable)) else set()
         everything = self.is_ready is not None or bool(preferred) != bool(self._preferred)
         self._due.update(self.told[key].endpoint.service_id for key in preferred ^ self._preferred if key in self.told)
-        due, self._due, self._preferred = self._keys if everything else self._due, set(), preferred
+        due = self._keys if everything else self._due
+        self._due = set()
+        self._preferred = preferred
         return {key for service_id in due for key in self._derive_service(service_id)}
 
     def _derive_service(self, service_id: str) -> list[str]:

@@ -54,7 +54,8 @@ def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
         except OSError:
             continue
         size = status.f_frsize
-        free, whole = status.f_bavail * size, status.f_blocks * size
+        free = status.f_bavail * size
+        whole = status.f_blocks * size
         found.setdefault(device, Disk(str(path), what, free, whole, status.f_favail, status.f_files, device))
     return list(found.values())
 
@@ -110,9 +111,9 @@ def memory_bytes() -> tuple[int, int]:
     """Returns (available, total) from proc_meminfo(5), with 0 for a missing value."""
     values = {}
     for line in text_or_empty("/proc/meminfo").splitlines():
-        words = line.split()
-        if len(words) >= 2 and words[1].isdecimal():
-            values[words[0]] = int(words[1]) * 1024
+        fields = line.split()
+        if len(fields) >= 2 and fields[1].isdecimal():
+            values[fields[0]] = int(fields[1]) * 1024
     return values.get("MemAvailable:", 0), values.get("MemTotal:", 0)
 
 
@@ -138,15 +139,15 @@ def clock_unsynchronised() -> bool:
     return bool(state == _TIME_ERROR)
 
 
-def forwarding() -> bool:
+def is_forwarding() -> bool:
     """Returns whether the kernel forwards IPv4 packets."""
     return text_or_empty("/proc/sys/net/ipv4/ip_forward").strip() != "0"
 
 
 def process_memory_bytes() -> int:
     """Returns the resident memory of this process (proc_pid_statm(5))."""
-    words = text_or_empty("/proc/self/statm").split()
-    return int(words[1]) * os.sysconf("SC_PAGE_SIZE") if len(words) > 1 else 0
+    fields = text_or_empty("/proc/self/statm").split()
+    return int(fields[1]) * os.sysconf("SC_PAGE_SIZE") if len(fields) > 1 else 0
 
 
 async def silent_upstreams(servers: Sequence[str]) -> list[str]:
@@ -168,8 +169,8 @@ def pressure() -> Readings:
     available, total = memory_bytes()
     return Readings(
         memory_available=available / total if total else 1.0,
-        memory_stalled=stalled(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
-        cpu_stalled=stalled(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
+        memory_stalled=stall_fraction(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
+        cpu_stalled=stall_fraction(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
         pids_used=_threads_used(),
     )
 
@@ -186,12 +187,12 @@ def write_error(folder: Path) -> str:
     return ""
 
 
-def stalled(text: str, line: str, window: str) -> float:
+def stall_fraction(text: str, line: str, window: str) -> float:
     """Parses the fraction of time stalled from a /proc/pressure file. Returns 0 if the value is missing."""
-    for words in map(str.split, text.splitlines()):
-        if words and words[0] == line:
-            for each in words[1:]:
-                name, _, value = each.partition("=")
+    for fields in map(str.split, text.splitlines()):
+        if fields and fields[0] == line:
+            for field in fields[1:]:
+                name, _, value = field.partition("=")
                 if name == window:
                     return float(value) / 100
     return 0.0

@@ -50,7 +50,8 @@ def frontend_value(frontend: objects.Frontend) -> model.Frontend:
 
 
 def _export(frontend: objects.Frontend) -> model.Export:
-    export, mesh = frontend.export, frontend.http.mesh
+    export = frontend.export
+    mesh = frontend.http.mesh
     restricted_port = frontend.http.port if mesh.restricted or mesh.allow else 0
     return model.Export(tuple(export.ports), tuple(export.regions), export.failover, restricted_port)
 
@@ -60,7 +61,7 @@ def import_value(imported: Import) -> model.Import:
     ports = tuple(
         model.ImportedPort(
             port.number,
-            tuple(Selector(each.tenant, each.app, each.service) for each in port.callers),
+            tuple(Selector(caller.tenant, caller.app, caller.service) for caller in port.callers),
             port.takes_requests,
             port.takes_streams,
         )

@@ -15,7 +15,7 @@ from daemon.node.identity.network_settings import VXLAN_PORT
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import KernelError
 from net.model import PROBE_PORT
-from net.neighbours.firewalls import closed_inputs, locked
+from net.neighbours.firewalls import closed_inputs, locked_tables
 from net.neighbours.networks import host_networks
 from net.neighbours.port_owners import own_sockets
 from net.neighbours.programs import Program, other_programs
@@ -51,15 +51,20 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
     try:
         networks = host_networks(config.network.interface_prefix)
         taken = () if pools else own_ports_taken(config)
-        of_metrics = _taken(config, {("tcp", metrics_port(config))})
-        locked_firewalls = locked(config.network.interface_prefix)
+        of_metrics = _taken_ports(config, {("tcp", metrics_port(config))})
+        locked_firewalls = locked_tables(config.network.interface_prefix)
         inputs = closed_inputs(config.network.interface_prefix)
         programs = other_programs(config.network.interface_prefix)
         owner = "" if pools else udp_port_owner(config, VXLAN_PORT)
     except KernelError as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
-        networks, taken, locked_firewalls, programs, owner = [], (), [], {}, ""
-        of_metrics, inputs = (), []
+        networks = []
+        taken = ()
+        locked_firewalls = []
+        programs = {}
+        owner = ""
+        of_metrics = ()
+        inputs = []
     known = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
     return OtherPrograms(
@@ -78,9 +83,9 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
 
 def udp_port_owner(config: Config, port: int) -> str:
     """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelError."""
-    found = [each for each in listening("udp") if each.port == port]
+    found = [listener for listener in listening("udp") if listener.port == port]
     described = HostListeners(config.containerd.cgroup_parent).describe(found)
-    return next((each.program or THE_KERNEL for each in described), "")
+    return next((listener.program or THE_KERNEL for listener in described), "")
 
 
 def own_ports(config: Config) -> set[tuple[str, int]]:
@@ -91,18 +96,18 @@ def own_ports(config: Config) -> set[tuple[str, int]]:
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:
     """Returns the ports that fairwayd needs and others use, as in "7443/tcp (nginx)". Raises KernelError."""
-    return _taken(config, own_ports(config))
+    return _taken_ports(config, own_ports(config))
 
 
-def _taken(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
+def _taken_ports(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
     own = own_sockets()  # still open from a cluster membership that is just ending
     found = [
-        each
-        for each in listening("tcp") | listening("udp")
-        if (each.protocol, each.port) in wanted and each.inode not in own
+        listener
+        for listener in listening("tcp") | listening("udp")
+        if (listener.protocol, listener.port) in wanted and listener.inode not in own
     ]
     described = HostListeners(config.containerd.cgroup_parent).describe(found)
-    return tuple(f"{each.port}/{each.protocol} ({each.program or THE_KERNEL})" for each in described)
+    return tuple(f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in described)
 
 
 def saved_firewalls(table: str, folder: Path = _ETC) -> tuple[list[str], list[str]]:

@@ -17,7 +17,9 @@ class SafeValues:
         self.boundary = FaultBoundary(planner)
 
     def frontend(self, frontend: objects.Frontend) -> model.Frontend:
-        return self.boundary.plan(frontend.service_id, lambda: frontend_value(frontend), lambda: _bare(frontend))
+        return self.boundary.plan(
+            frontend.service_id, lambda: frontend_value(frontend), lambda: _bare_frontend(frontend)
+        )
 
     def policy(self, policy: objects.Policy) -> Policy:
         def closed() -> Policy:
@@ -38,7 +40,7 @@ class SafeValues:
         )
 
 
-def _bare(frontend: objects.Frontend) -> model.Frontend:
+def _bare_frontend(frontend: objects.Frontend) -> model.Frontend:
     """Returns a frontend without address or ports, which policies still select."""
     own = Selector(frontend.tenant, frontend.app, frontend.service)
     return model.Frontend(
@@ -56,5 +58,6 @@ def _bare(frontend: objects.Frontend) -> model.Frontend:
 def _without_rules(
     policy: objects.Policy | objects.ServicePolicy, policy_id: str, name: str, selects: Selector
 ) -> Policy:
-    ingress, egress = () if policy.HasField("ingress") else None, () if policy.HasField("egress") else None
+    ingress = () if policy.HasField("ingress") else None
+    egress = () if policy.HasField("egress") else None
     return Policy(policy_id, name, selects, ingress, egress, policy.dry_run)

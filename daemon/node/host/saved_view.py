@@ -43,7 +43,8 @@ class SavedView:
     def __init__(self, folder: Path, cipher: VariableCipher = NO_CIPHER) -> None:
         self._cipher = cipher
         self._seals = False
-        self._snapshot, self._journal = folder / SNAPSHOT_FILE, folder / JOURNAL_FILE
+        self._snapshot = folder / SNAPSHOT_FILE
+        self._journal = folder / JOURNAL_FILE
         self._checksum = 0  # of the snapshot
         self._journal_free_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
         self._unsaved: list[bytes] = []
@@ -58,13 +59,15 @@ class SavedView:
         """Writes the queued changes or a new snapshot. Calls must not overlap. Raises OSError."""
         # The leader does not send back what the host knows of its own tasks.
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
-        changes, self._unsaved = self._unsaved, []
+        changes = self._unsaved
+        self._unsaved = []
         if not self._seals and view.cluster is not None and view.cluster.feature_level >= RELEASES_LEVEL:
-            self._seals, self._journal_free_bytes = True, 0
+            self._seals = True
+            self._journal_free_bytes = 0
         try:
             if self._journal_free_bytes > 0:
                 await trio.to_thread.run_sync(
-                    self._append, [self._sealed(HostState.FromString(each)) for each in changes]
+                    self._append, [self._sealed(HostState.FromString(change)) for change in changes]
                 )
             else:
                 whole = self._sealed(view.to_state())
@@ -85,7 +88,7 @@ class SavedView:
         self._journal.unlink(missing_ok=True)
 
     def _append(self, changes: list[bytes]) -> None:
-        records = b"".join(_RECORD.pack(len(each), zlib.crc32(each, self._checksum)) + each for each in changes)
+        records = b"".join(_RECORD.pack(len(change), zlib.crc32(change, self._checksum)) + change for change in changes)
         with os.fdopen(os.open(self._journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600), "wb") as file:
             is_new = not file.tell()
             file.write(records)
@@ -99,7 +102,7 @@ class SavedView:
         try:
             whole = self._snapshot.read_bytes()
             journal = self._journal.read_bytes() if self._journal.exists() else b""
-            states = (HostState.FromString(each) for each in (whole, *_changes(journal, zlib.crc32(whole))))
+            states = (HostState.FromString(chunk) for chunk in (whole, *_changes(journal, zlib.crc32(whole))))
             return [self._cipher.opened(state) for state in states]
         except FileNotFoundError:
             return []

@@ -47,13 +47,13 @@ class HostView:
             self._put(item)
         for key in state.removed_keys:
             self._remove(key)
-        told = {item.key for item in state.put}.union(state.removed_keys)
-        touched.update(map(kind_of, told))
+        changed_keys = {item.key for item in state.put}.union(state.removed_keys)
+        touched.update(map(kind_of, changed_keys))
         for kind in touched:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
-        self._note_withdrawn(None if state.complete else told)
-        self._note_changed(None if state.complete else told)
+        self._note_withdrawn(None if state.complete else changed_keys)
+        self._note_changed(None if state.complete else changed_keys)
         return touched | {"endpoint"} if self._derive_endpoints() else touched
 
     @property
@@ -75,24 +75,26 @@ class HostView:
             self._note_changed(changed)
         return bool(changed)
 
-    def _note_changed(self, told: set[str] | None) -> None:
-        if told is None:
+    def _note_changed(self, changed_keys: set[str] | None) -> None:
+        if changed_keys is None:
             self.position += 1
             self._changed_keys.clear()
         else:
-            self.position += len(told)
-            self._changed_keys.extend(sorted(told))
+            self.position += len(changed_keys)
+            self._changed_keys.extend(sorted(changed_keys))
 
     def changed_since(self, position: int, kind: str) -> list[str] | None:
         """Returns the keys of `kind` that were put or removed since `position`, or None if any may have been."""
         if self.position - position > len(self._changed_keys):
             return None
-        latest, prefix = islice(reversed(self._changed_keys), self.position - position), f"{kind}/"
+        latest = islice(reversed(self._changed_keys), self.position - position)
+        prefix = f"{kind}/"
         return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
 
     def _drop_replaced(self, state: HostState) -> set[str]:
         """Drops the items that a complete state replaces, and returns their kinds."""
-        replaced, touched = {OWN, *state.digests}, set()
+        replaced = {OWN, *state.digests}
+        touched = set()
         for kind, items in self._items.items():
             dropped = [key for key, item in items.items() if not state.resumed or part_of(item) in replaced]
             for key in dropped:
@@ -101,11 +103,11 @@ class HostView:
                 touched.add(kind)
         return touched
 
-    def _note_withdrawn(self, told: set[str] | None) -> None:
+    def _note_withdrawn(self, changed_keys: set[str] | None) -> None:
         """Records the revision at which each local task's endpoint was withdrawn.
 
-        `told` has the keys in the update, or is None for all. One update here may have reached another host as two,
-        the first of which made the endpoint ready, so the latest revision counts.
+        `changed_keys` has the keys in the update, or is None for all. One update here may have reached another host as
+        two, the first of which made the endpoint ready, so the latest revision counts.
         """
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
@@ -113,7 +115,7 @@ class HostView:
             item = self._endpoints.told.get(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
-            elif told is None or key in told or task_id not in self._withdrawn_at:
+            elif changed_keys is None or key in changed_keys or task_id not in self._withdrawn_at:
                 self._withdrawn_at[task_id] = self.revision
         for task_id in self._withdrawn_at.keys() - tasks:
             del self._withdrawn_at[task_id]
@@ -133,7 +135,7 @@ class HostView:
         """Returns the revision from which no load balancer gets the task, or None while one may."""
         return self._withdrawn_at.get(task_id)
 
-    def _of(self, kind: str) -> Iterator[HostItem]:
+    def _items_of_kind(self, kind: str) -> Iterator[HostItem]:
         return (item for _, item in self.items_of(kind))
 
     def items_of(self, kind: str) -> Iterator[tuple[str, HostItem]]:
@@ -164,7 +166,7 @@ class HostView:
 
     @property
     def cluster(self) -> Cluster | None:
-        return next((item.cluster for item in self._of("cluster")), None)
+        return next((item.cluster for item in self._items_of_kind("cluster")), None)
 
     @property
     def has_trash(self) -> bool:
@@ -173,7 +175,7 @@ class HostView:
 
     @property
     def nodes(self) -> list[Node]:
-        return [item.node for item in self._of("node")]
+        return [item.node for item in self._items_of_kind("node")]
 
     def node(self, node_id: str) -> Node | None:
         item = self.item(f"node/{node_id}")
@@ -185,8 +187,9 @@ class HostView:
 
     def frontends_of(self, tenant: str, app: str) -> list[Frontend]:
         if self._by_app_version != self.version("frontend"):
-            self._by_app_version, self._by_app = self.version("frontend"), {}
-            for item in self._of("frontend"):
+            self._by_app_version = self.version("frontend")
+            self._by_app = {}
+            for item in self._items_of_kind("frontend"):
                 self._by_app.setdefault((item.frontend.tenant, item.frontend.app), []).append(item.frontend)
         return self._by_app.get((tenant, app), [])
 
@@ -196,7 +199,7 @@ class HostView:
 
     @property
     def tasks(self) -> list[Task]:
-        return [item.task for item in self._of("task")]
+        return [item.task for item in self._items_of_kind("task")]
 
     def keeps_log(self, task_id: str) -> bool:
         """Returns whether the cluster still remembers this task of this host, so that its log must be kept."""
@@ -204,7 +207,7 @@ class HostView:
 
     @property
     def volumes(self) -> list[Volume]:
-        return [item.volume for item in self._of("volume")]
+        return [item.volume for item in self._items_of_kind("volume")]
 
     def volume(self, volume_id: str) -> Volume | None:
         item = self.item(f"volume/{volume_id}")
@@ -213,35 +216,37 @@ class HostView:
     @property
     def copies(self) -> list[Volume]:
         """Returns the volumes of other hosts that this one has a copy of."""
-        return [item.volume for item in self._of("copy")]
+        return [item.volume for item in self._items_of_kind("copy")]
 
     @property
     def sought(self) -> list[Volume]:
         """Returns the volumes whose data the cluster is searching for, with only their names and ids."""
-        return [item.volume for item in self._of("sought") if item.volume.HasField("search")]
+        return [item.volume for item in self._items_of_kind("sought") if item.volume.HasField("search")]
 
     @property
     def used_volume_ids(self) -> set[str]:
         """Returns the ids of the pool folders that are, or are about to be, volumes or copies of this host."""
         known = [*self.volumes, *self.copies]
-        return {each.meta.id for each in known} | {each.source.volume_id for each in known if not each.created}
+        return {volume.meta.id for volume in known} | {
+            volume.source.volume_id for volume in known if not volume.created
+        }
 
     @property
     def kept_volume_ids(self) -> set[str]:
         """Returns the ids of all pool folders that the cluster needs."""
-        return self.used_volume_ids | {item.volume.meta.id for item in self._of("sought")}
+        return self.used_volume_ids | {item.volume.meta.id for item in self._items_of_kind("sought")}
 
     def kept_volumes(self, folders: Iterable[LocalVolume]) -> set[str]:
         """Returns `kept_volume_ids` plus the ids of those `folders` that may hold missing data.
 
         These match by name, since a volume that was removed and recreated after a backup has another id.
         """
-        names = {(item.volume.app, item.volume.meta.name) for item in self._of("sought")}
-        return self.kept_volume_ids | {each.id for each in folders if (each.app, each.name) in names}
+        names = {(item.volume.app, item.volume.meta.name) for item in self._items_of_kind("sought")}
+        return self.kept_volume_ids | {folder.id for folder in folders if (folder.app, folder.name) in names}
 
     @property
     def images(self) -> list[Image]:
-        return [item.image for item in self._of("image")]
+        return [item.image for item in self._items_of_kind("image")]
 
     def to_state(self) -> HostState:
         """Returns the view as one complete state, with the endpoints as the leader sent them."""

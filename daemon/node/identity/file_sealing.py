@@ -28,13 +28,17 @@ def prepare_file(
     cluster key.
     """
     file = objects.TaskFile(kind=kind, size_bytes=len(content))
-    file.meta.name, file.meta.tenant, file.meta.format = name, tenant, 1
+    file.meta.name = name
+    file.meta.tenant = tenant
+    file.meta.format = 1
     if kind != objects.FILE_KIND_SECRET:
         file.content = content
         return file
     key = required_key(cluster_key)
     file.sealed = seal(key, content, file_context(cluster_id, file))
-    file.fingerprint = b"".join(fingerprint(each, file_context(cluster_id, file), content) for each in keys_in(key))
+    file.fingerprint = b"".join(
+        fingerprint(candidate_key, file_context(cluster_id, file), content) for candidate_key in keys_in(key)
+    )
     return file
 
 

@@ -45,13 +45,16 @@ class VariableCipher:
 
     def seal(self, message: Message, owner: str) -> None:
         """Seals in place all values that are in the clear. Those of different owners cannot be compared."""
-        for holder in holders_in(message) if self._key else ():
-            if holder.environment and not holder.sealed_environment:
-                variables = holder.environment
-                names = sorted(variables)
-                plain = StringList(values=[variables[name] for name in names]).SerializeToString()
-                holder.sealed_environment = seal(self._key, plain, _context_of(names), self._nonce(owner, names, plain))
-                variables.update({name: _READS_LABELS if LABELS in variables[name] else "" for name in names})
+        if self._key:
+            for holder in holders_in(message):
+                if holder.environment and not holder.sealed_environment:
+                    variables = holder.environment
+                    names = sorted(variables)
+                    plain = StringList(values=[variables[name] for name in names]).SerializeToString()
+                    holder.sealed_environment = seal(
+                        self._key, plain, _context_of(names), self._nonce(owner, names, plain)
+                    )
+                    variables.update({name: _READS_LABELS if LABELS in variables[name] else "" for name in names})
 
     def open(self, message: Message) -> None:
         """Opens in place. Values that no key opens stay sealed."""
@@ -89,7 +92,8 @@ class VariableCipher:
             except SealBroken:
                 return None
             if self._cached_bytes > CACHED_BYTES_MAX:
-                self._opened, self._cached_bytes = {}, 0
+                self._opened = {}
+                self._cached_bytes = 0
             self._opened[sealed, context] = values
             self._cached_bytes += len(sealed)
         return self._opened[sealed, context]
@@ -108,7 +112,7 @@ def is_sealed(message: Message) -> bool:
 
 
 def mark_unreadable(message: Message) -> None:
-    """Replaces in place what is still sealed with a text for people."""
+    """Replaces the values that are still sealed with a placeholder, in place."""
     for holder in holders_in(message):
         if holder.sealed_environment:
             holder.environment.update(dict.fromkeys(holder.environment, UNREADABLE))
@@ -132,13 +136,17 @@ def holders_in(message: Any) -> list[Any]:
 @cache
 def _shape_of(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, bool, bool], ...]]:
     """Returns whether such a message has variables, and its fields that lead to one: name, is repeated, is a map."""
-    leading = (each for each in descriptor.fields if each.message_type and _leads_to_holder(each.message_type, set()))
-    return _FIELD in descriptor.fields_by_name, tuple((each.name, each.is_repeated, is_map(each)) for each in leading)
+    leading = (
+        field for field in descriptor.fields if field.message_type and _leads_to_holder(field.message_type, set())
+    )
+    return _FIELD in descriptor.fields_by_name, tuple(
+        (field.name, field.is_repeated, is_map(field)) for field in leading
+    )
 
 
 def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:
     seen.add(descriptor)
-    parts = (each.message_type for each in descriptor.fields if each.message_type is not None)
+    parts = (field.message_type for field in descriptor.fields if field.message_type is not None)
     return _FIELD in descriptor.fields_by_name or any(
-        _leads_to_holder(each, seen) for each in parts if each not in seen
+        _leads_to_holder(part, seen) for part in parts if part not in seen
     )

@@ -27,7 +27,9 @@ class AttemptLimiter:
     """Limits attempts per key in fixed windows. Pure: the time is an argument."""
 
     def __init__(self, count_max: int, window_ms: int, keys_max: int) -> None:
-        self._count_max, self._window_ms, self._keys_max = count_max, window_ms, keys_max
+        self._count_max = count_max
+        self._window_ms = window_ms
+        self._keys_max = keys_max
         self._counts: OrderedDict[str, tuple[float, int]] = OrderedDict()  # start of the window in ms, count
 
     def wait_ms(self, key: str, now_ms: float) -> float:
@@ -39,7 +41,8 @@ class AttemptLimiter:
         """Counts one attempt. With too many keys, the least recently counted one is dropped."""
         begun_ms, count = self._counts.pop(key, (now_ms, 0))
         if now_ms - begun_ms >= self._window_ms:
-            begun_ms, count = now_ms, 0
+            begun_ms = now_ms
+            count = 0
         self._counts[key] = (begun_ms, count + 1)
         while len(self._counts) > self._keys_max:
             self._counts.popitem(last=False)
@@ -63,18 +66,18 @@ class Connections:
 
     def admit(self, connection: Connection, relays: bool) -> bool:
         """Adds the connection if allowed. With `relays`, it is from a voter, which limits its clients itself."""
-        counts = Counter(each.address for each in self._open)
+        counts = Counter(other.address for other in self._open)
         if not relays and counts[connection.address] >= self._limits.connections_per_address_max:
             return False
         if len(self._open) >= self._limits.connections_max:
-            oldest = max(self._open, key=lambda each: counts[each.address])
+            oldest = max(self._open, key=lambda other: counts[other.address])
             self.remove(oldest)
             oldest.close()
         self._open[connection] = None
         return True
 
     def count(self, address: str) -> int:
-        return sum(each.address == address for each in self._open)
+        return sum(connection.address == address for connection in self._open)
 
     def remove(self, connection: Connection) -> None:
         self._open.pop(connection, None)

@@ -168,7 +168,7 @@ def _handler(
 def _answer(error: Exception) -> Exception:
     """Returns the error to report: the first refusal or RPC error in an exception group, else `error` itself."""
     if isinstance(error, ExceptionGroup):
-        leaves = [_answer(each) for each in error.exceptions]
+        leaves = [_answer(exception) for exception in error.exceptions]
         return next((leaf for leaf in leaves if isinstance(leaf, (Refused, grpc.aio.AioRpcError))), error)
     return error
 
@@ -204,7 +204,8 @@ async def _run(
         arguments.append(send)
     if redirect is None:
         return await function(*arguments)
-    until_s, repeatable = math.inf, method.is_repeatable(request)
+    until_s = math.inf
+    repeatable = method.is_repeatable(request)
     while True:  # a leader that was stalled learns from this very call that another one leads
         with track_effects() as effects:
             try:

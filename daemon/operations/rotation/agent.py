@@ -25,7 +25,8 @@ from raft.store import Store
 
 logger = logging.getLogger(__name__)
 
-RETRY_S_MIN, RETRY_S_MAX = 0.25, 10.0
+RETRY_S_MIN = 0.25
+RETRY_S_MAX = 10.0
 DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
 
 
@@ -42,11 +43,17 @@ class RotationAgent:
         reconnect: Callable[[], None],
         mesh_follows: Callable[[objects.Cluster], bool],
     ) -> None:
-        self._identity, self.view, self._trust, self._peers = identity, view, trust, peers
-        self._renewal, self._reconnect, self._mesh_follows = renewal, reconnect, mesh_follows
+        self._identity = identity
+        self.view = view
+        self._trust = trust
+        self._peers = peers
+        self._renewal = renewal
+        self._reconnect = reconnect
+        self._mesh_follows = mesh_follows
         self._wake = trio.Event()
         self._seen_version = -1
-        self._saved_ca_pem, self._saved_key = identity.ca_pem, identity.cluster_key
+        self._saved_ca_pem = identity.ca_pem
+        self._saved_key = identity.cluster_key
         self._drained_s = math.inf  # when the connections of a dropped CA are closed
         self._key_step: tuple[int, int] | None = None  # for which the key is saved
         self._problem = self._key_problem = ""
@@ -57,7 +64,7 @@ class RotationAgent:
             self._wake.set()
 
     async def check_rotation(self, request: CheckRotationRequest, _caller: Caller) -> CheckRotationReply:
-        return CheckRotationReply(pending=self._pending(request))
+        return CheckRotationReply(pending=self._pending_work(request))
 
     async def follow_cas(self) -> None:
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
@@ -82,22 +89,26 @@ class RotationAgent:
         """Follows the key in the voter's own store, which the key must open and which may lag behind the view."""
         followed = b""
         while True:
-            self._key_step = next((_step(each.rotation) for each in store.table(objects.Cluster)), None)
-            revision, node = store.revision, store.get(objects.Node, self._identity.node_id)
+            self._key_step = next((_step(cluster.rotation) for cluster in store.table(objects.Cluster)), None)
+            revision = store.revision
+            node = store.get(objects.Node, self._identity.node_id)
             if node is not None and node.wrapped_cluster_key not in (b"", followed):
                 try:
                     self._use_key(unwrap(node, self._identity.key))
                 except OSError as error:
-                    self._key_step, self._key_problem = None, f"cannot save the cluster key: {error.strerror}"
+                    self._key_step = None
+                    self._key_problem = f"cannot save the cluster key: {error.strerror}"
                     with trio.move_on_after(RETRY_S_MAX):
                         await store.changed(revision)
                     continue
-                followed, self._key_problem = node.wrapped_cluster_key, ""
+                followed = node.wrapped_cluster_key
+                self._key_problem = ""
             await store.changed(revision)
 
     def trust(self, ca_pem: bytes, drain_s: float) -> None:
         """Makes these the host's CAs, and closes connections made under dropped ones. Raises OSError, ValueError."""
-        identity, before = self._identity, self._identity.authorities
+        identity = self._identity
+        before = self._identity.authorities
         if ca_pem == identity.ca_pem == self._saved_ca_pem:
             return
         self._problem = ""  # or a retry would follow the view from before catching up
@@ -107,7 +118,7 @@ class RotationAgent:
         finally:
             if identity.authorities != before:
                 self._peers.renew()
-            if any(each not in identity.authorities for each in before):
+            if any(ca not in identity.authorities for ca in before):
                 logger.info("this host no longer trusts the old CA")
                 self._trust.end_untrusted(drain_s)
                 self._reconnect()
@@ -152,8 +163,9 @@ class RotationAgent:
         lacks = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
         return lacks and cluster.feature_level >= ACCESS_LEVEL
 
-    def _pending(self, asked: CheckRotationRequest) -> str:
-        cluster, node = self.view.cluster, self.view.node(self._identity.node_id)
+    def _pending_work(self, asked: CheckRotationRequest) -> str:
+        cluster = self.view.cluster
+        node = self.view.node(self._identity.node_id)
         if cluster is None or node is None or _step(cluster.rotation) != _step(asked):
             return "not in this phase yet"
         if self._saved_ca_pem != bundle_of(cluster):

@@ -25,7 +25,9 @@ async def trade_certificate(
     voter: VoterContext, memory: RevocationCache, request: ExchangeRequest, _address: str
 ) -> ExchangeReply:
     """Issues the new certificate, on the leader. The old one may be forged, so only the key counts. Raises Refused."""
-    key, store, now_unix_ms = requested_key(request), await voter.current_store(), clock.unix_ms()
+    key = requested_key(request)
+    store = await voter.current_store()
+    now_unix_ms = clock.unix_ms()
     cluster = cluster_of(store)
     peer = _holder(cluster, request.old_certificate_pem, key, now_unix_ms)
     account = account_of(store, peer)
@@ -46,7 +48,7 @@ async def trade_certificate(
 
 def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int) -> certificates.PeerIdentity:
     """Returns the identity in a certificate from an earlier CA. Raises Refused if it is invalid or has expired."""
-    earlier = [x509.load_pem_x509_certificate(each.certificate_pem) for each in cluster.authorities[:-1]]
+    earlier = [x509.load_pem_x509_certificate(authority.certificate_pem) for authority in cluster.authorities[:-1]]
     try:
         if len(pem) > CERTIFICATE_BYTES_MAX:
             raise ValueError(f"it is larger than {CERTIFICATE_BYTES_MAX} bytes")

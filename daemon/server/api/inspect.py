@@ -14,7 +14,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.schema import kind_of_table, without_secrets
 from raft.store import Store
-from spec.stored import WORDS
+from spec.stored import STORED_BY_NAME
 from spec.volumes.trash import is_listed
 
 Finder = Callable[[Store, str], Iterable[Message]]
@@ -23,28 +23,30 @@ Finder = Callable[[Store, str], Iterable[Message]]
 def inspect(store: Store, request: control.InspectRequest) -> control.InspectReply:
     """Returns the objects of a kind that match the name. An empty name matches all, unless the kind has its own
     finder. Raises Refused if the name or the kind is unknown."""
-    row = WORDS.get(request.kind)
+    row = STORED_BY_NAME.get(request.kind)
     if row is None:
-        raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(WORDS))}")
+        raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(STORED_BY_NAME))}")
     find = _FINDERS.get(row.word)
-    found = list(find(store, request.name) if find is not None else _named(store, row.plural, request.name))
+    found = list(find(store, request.name) if find is not None else _matching_objects(store, row.plural, request.name))
     if not found and (request.name or find is not None):
         raise Refused(f"there is no {request.kind} {request.name!r}", Kind.NOT_FOUND)
     reply = control.InspectReply()
     getattr(reply, row.plural).extend(map(without_secrets, found))
     fill_specs(reply.tasks)
     for volume in reply.volumes:
-        for snapshot in [each for each in volume.snapshots if each.HasField("trash")]:
+        for snapshot in [snapshot for snapshot in volume.snapshots if snapshot.HasField("trash")]:
             volume.snapshots.remove(snapshot)
     return reply
 
 
-def _named(store: Store, table: str, name: str) -> Iterable[Message]:
+def _matching_objects(store: Store, table: str, name: str) -> Iterable[Message]:
     """Returns the objects that match by id, NAME, APP/NAME, or the name that other apps' Compose files use."""
     kind = kind_of_table(table)
     assert kind is not None, table
-    listed = (each for each in store.table(kind.message) if not isinstance(each, objects.Volume) or is_listed(each))
-    return [each for each in listed if not name or name in _names(each)]
+    listed = (
+        stored for stored in store.table(kind.message) if not isinstance(stored, objects.Volume) or is_listed(stored)
+    )
+    return [stored for stored in listed if not name or name in _names(stored)]
 
 
 def _names(stored: Any) -> set[str]:
@@ -57,7 +59,7 @@ def _names(stored: Any) -> set[str]:
 
 
 def _cluster(store: Store, name: str) -> Iterable[Message]:
-    return [each for each in store.table(objects.Cluster) if name in ("", each.meta.name, each.meta.id)]
+    return [cluster for cluster in store.table(objects.Cluster) if name in ("", cluster.meta.name, cluster.meta.id)]
 
 
 def _image(store: Store, name: str) -> Iterable[Message]:

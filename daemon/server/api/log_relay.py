@@ -67,10 +67,10 @@ class LogRelay:
         found = self._find(targets)
         tasks = found[-TASKS_MAX:]
         if log_search.is_asked(self._request.search):
-            self._search = await _checked(self._request)
+            self._search = await _compile_search(self._request)
             if len(found) > TASKS_MAX:
-                words = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
-                await self._send(self._notice(found[0], words, incomplete=True))
+                message = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
+                await self._send(self._notice(found[0], message, incomplete=True))
         if self._request.follow:
             await self._follow(targets, tasks)
         else:
@@ -78,13 +78,15 @@ class LogRelay:
 
     def _find(self, targets: Sequence[_Target]) -> list[objects.Task]:
         """Returns the tasks. Reads their specs now, since a task and its revision may be deleted while it streams."""
-        tasks, none = _tasks_of(self._store, targets), objects.Logging.DRIVER_NONE
+        tasks = _tasks_of(self._store, targets)
+        none = objects.Logging.DRIVER_NONE
         self._unlogged = {task.meta.id for task in tasks if spec_of(task).container.logging.driver == none}
         return tasks
 
     async def _follow(self, targets: Sequence[_Target], tasks: list[objects.Task]) -> None:
         following: set[str] = set()
-        tail_lines, revision = self._request.tail_lines, self._store.revision
+        tail_lines = self._request.tail_lines
+        revision = self._store.revision
         if len(tasks) > 1:
             over = {task.meta.id for task in tasks if ended(task)}
             await self._merge(tasks)
@@ -97,7 +99,7 @@ class LogRelay:
         async with trio.open_nursery() as nursery:
             while True:
                 # Tasks with no output shown yet go first, in case the caller's stream quota runs out.
-                for task in sorted(tasks, key=lambda each: each.meta.id in self._positions):
+                for task in sorted(tasks, key=lambda task: task.meta.id in self._positions):
                     if task.meta.id not in following:
                         following.add(task.meta.id)
                         await nursery.start(follow, task)
@@ -111,7 +113,8 @@ class LogRelay:
                 # Tasks that replace the first ones are followed too, each from its first line.
                 revision, tasks = self._store.revision, self._find(targets)
                 following &= {task.meta.id for task in tasks}
-                tasks, tail_lines = tasks[-TASKS_MAX:], -1
+                tasks = tasks[-TASKS_MAX:]
+                tail_lines = -1
 
     async def _forward(self, chunk: host.LogChunk) -> None:
         if chunk.lines:
@@ -127,8 +130,8 @@ class LogRelay:
                 send, receive = trio.open_memory_channel[host.LogChunk](0)
                 nursery.start_soon(self._feed, task, send)
                 answer_s_max = FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX
-                words = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
-                silent = None if going_on else self._notice(task, f"the log ends here: {words}", incomplete=True)
+                message = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
+                silent = None if going_on else self._notice(task, f"the log ends here: {message}", incomplete=True)
                 sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
             await merge(sources, self._send_merged)
             nursery.cancel_scope.cancel()
@@ -167,7 +170,8 @@ class LogRelay:
         )
         if self._search is not None:
             ask.search.CopyFrom(request.search)
-        lost_s, said = 0.0, False
+        lost_s = 0.0
+        is_reported = False
         self._resume(ask, place)
         while True:
             refused, heard = await self._read(task, ask, place, forward_to)
@@ -184,10 +188,11 @@ class LogRelay:
                 await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
             if heard:
-                lost_s, said = 0.0, False
-            elif lost_s >= OUTAGE_NOTICE_S and not said:
+                lost_s = 0.0
+                is_reported = False
+            elif lost_s >= OUTAGE_NOTICE_S and not is_reported:
                 await forward_to(self._notice(task, f"{refused.message}; the log goes on when its host answers again"))
-                said = True
+                is_reported = True
             await trio.sleep(FOLLOW_POLL_S)
             lost_s += FOLLOW_POLL_S
             self._resume(ask, place)
@@ -201,9 +206,9 @@ class LogRelay:
         if read_unix_ms is not None:
             ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
 
-    def _notice(self, task: objects.Task, words: str, *, incomplete: bool = False) -> host.LogChunk:
+    def _notice(self, task: objects.Task, message: str, *, incomplete: bool = False) -> host.LogChunk:
         """Returns a notice for the operator, as a log line without a time."""
-        line = host.LogLine(standard_error=True, text=f"fairway: {words}".encode())
+        line = host.LogLine(standard_error=True, text=f"fairway: {message}".encode())
         chunk = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, app=task.app, lines=[line])
         chunk.searched = self._search is not None
         chunk.incomplete = incomplete and chunk.searched
@@ -218,7 +223,8 @@ class LogRelay:
         self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: SendChunk
     ) -> tuple[Refused | None, bool]:
         """Relays one ReadLog call. Returns the error that cut it short, if any, and whether the host answered."""
-        heard, held = False, ExitStack()
+        heard = False
+        held = ExitStack()
         try:
             if task.meta.id in self._unlogged:
                 message = "nothing is kept of what it writes: its service's logging has the driver none"
@@ -230,32 +236,34 @@ class LogRelay:
             held.callback(calling.cancel)
             while (chunk := await call(calling.read())) is not grpc.aio.EOF:
                 heard = True
-                lines = await self._searched(chunk, node)
+                lines = await self._filter_lines(chunk, node)
                 if not ask.search.newest_first:
                     lines = [line for line in lines if place.is_new(line)]
                 if chunk.scanned_unix_ns:
                     self._scanned_ns[task.meta.id] = chunk.scanned_unix_ns
                 if lines or self._search is not None:
                     named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
-                    named.app, named.node, named.searched = task.app, node.meta.name, self._search is not None
+                    named.app = task.app
+                    named.node = node.meta.name
+                    named.searched = self._search is not None
                     named.scanned_unix_ns, named.task_ended = chunk.scanned_unix_ns, ended(task)
                     await forward_to(named)
         except Refused as refused:
             return refused, heard
         except grpc.aio.AioRpcError as error:
             answer = refusal(error, "the call failed")
-            return self._lost(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
+            return self._lost_host_refusal(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
         except ConnectionAbortedError as error:
-            return self._lost(task, str(error)), heard
+            return self._lost_host_refusal(task, str(error)), heard
         finally:
             held.close()
         return None, heard
 
-    def _lost(self, task: objects.Task, reason: str) -> Refused:
+    def _lost_host_refusal(self, task: objects.Task, reason: str) -> Refused:
         name = self._context.node_name(task.node_id)
         return Refused(f"the log ends here: host {name} does not answer: {reason}", Kind.UNAVAILABLE)
 
-    async def _searched(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
+    async def _filter_lines(self, chunk: host.LogChunk, node: objects.Node) -> Sequence[host.LogLine]:
         """Filters the lines here if an older host sent them all. Raises Refused if that is not possible."""
         search = self._search
         if search is None or chunk.searched:
@@ -265,9 +273,9 @@ class LogRelay:
         return await trio.to_thread.run_sync(lambda: [line for line in chunk.lines if search.has_fields(line.text)])
 
 
-async def _checked(request: control.LogsRequest) -> log_search.Search:
+async def _compile_search(request: control.LogsRequest) -> log_search.Search:
     try:
-        return await trio.to_thread.run_sync(lambda: log_search.checked(request.search, follow=request.follow))
+        return await trio.to_thread.run_sync(lambda: log_search.compile_search(request.search, follow=request.follow))
     except ValueError as error:
         raise Refused(str(error)) from None
 
@@ -282,7 +290,7 @@ class _Target:
 
     def tasks(self, store: Store) -> list[objects.Task]:
         tasks = (task for app in self.apps for task in store.table(objects.Task).by("app", app))
-        return list(filter(self.has, (each for each in tasks if not self.services or each.service in self.services)))
+        return list(filter(self.has, (task for task in tasks if not self.services or task.service in self.services)))
 
     def exists(self, store: Store) -> bool:
         if self.has is not None:
@@ -304,13 +312,16 @@ def _target(store: Store, name: str) -> _Target:
             raise
         app = lookup.find_app(store, name)
         return _Target([(app.meta.tenant, app.meta.name)])
-    apps, slot = {(task.meta.tenant, task.app) for task in tasks}, name.rpartition("/")[2]
+    apps = {(task.meta.tenant, task.app) for task in tasks}
+    slot = name.rpartition("/")[2]
     if tasks and tasks[0].meta.name == slot:
         return _Target(apps, has=lambda task: task.meta.name == slot)
     if tasks and tasks[0].meta.id.startswith(name) and name != tasks[0].service:
         return _Target(apps, has=lambda task: task.meta.id == tasks[0].meta.id)
     services = lookup.find_services(store, name)
-    return _Target({(each.meta.tenant, each.app) for each in services}, {each.meta.name for each in services})
+    return _Target(
+        {(service.meta.tenant, service.app) for service in services}, {service.meta.name for service in services}
+    )
 
 
 def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:

@@ -34,12 +34,13 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
             size_bytes += sum(len(line.text) for line in group)
             if len(lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX:
                 await answer(lines)
-                lines, size_bytes = [], 0
+                lines = []
+                size_bytes = 0
         if lines or step.scanned_unix_ns:
             await answer(lines, step.scanned_unix_ns)
 
     async def keep_alive() -> None:
-        while not await _within(HEARTBEAT_S, over):
+        while not await _wait_for_event(HEARTBEAT_S, over):
             await answer([])
 
     over = trio.Event()
@@ -58,7 +59,7 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
         raise refused
 
 
-async def _within(wait_s: float, event: trio.Event) -> bool:
+async def _wait_for_event(wait_s: float, event: trio.Event) -> bool:
     with trio.move_on_after(wait_s):
         await event.wait()
     return event.is_set()

@@ -49,7 +49,7 @@ from proto import leaving_pb2 as leaving
 from proto import objects_pb2 as objects
 from proto.formats.authorities import all_fingerprints, fingerprints
 from proto.process import background_loops, clock, damaged
-from proto.rules.addresses import split_place
+from proto.rules.addresses import split_host_port
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
 from raft.features import level
@@ -96,7 +96,8 @@ logger = logging.getLogger(__name__)
 _MEMBER_PHASES = ("starting", "member")  # phases
 START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
 
-RECONNECT_S_MAX, RECONNECT_POLL_S = 20.0, 0.25
+RECONNECT_S_MAX = 20.0
+RECONNECT_POLL_S = 0.25
 
 
 class LocalApi:
@@ -139,7 +140,7 @@ class LocalApi:
             if await self._may_join_again(request):
                 name = self._require_member("join").identity.membership.node_name
                 parts = await self._membership.reenter(lambda: self._join_again(request, name))
-                return _joined(parts.identity, [])
+                return _join_reply(parts.identity, [])
             self._require_new("join")
             return await self._join_as_new(request)
 
@@ -151,7 +152,7 @@ class LocalApi:
         if await trio.to_thread.run_sync(self._lost.is_lost):
             request.node_name = request.node_name or await trio.to_thread.run_sync(self._lost.name)
         identity, warnings = await self._join(request, self._lost.set_state_aside)
-        return _joined((await self._membership.enter(identity, None)).identity, warnings)
+        return _join_reply((await self._membership.enter(identity, None)).identity, warnings)
 
     async def keep_joining(self) -> None:
         """Joins through `[join] addresses` whenever this host is in no cluster, until cancelled."""
@@ -197,11 +198,13 @@ class LocalApi:
             return False
         if parts.voter is not None and parts.voter.member.status().quorum:
             return False
-        own, cluster = fingerprints(parts.identity.ca_pem), parts.view.cluster
+        own = fingerprints(parts.identity.ca_pem)
+        cluster = parts.view.cluster
         if tokens.parse(request.token).ca_sha256 in (*own, *(all_fingerprints(cluster) if cluster else ())):
             return True
         try:  # the token may be from after a rotation that this host has missed
-            port, sockets = self._config.join.port, self._machine.sockets
+            port = self._config.join.port
+            sockets = self._machine.sockets
             return own[-1] in await fetch_ca_fingerprints(
                 request.address, port, request.token, clock.unix_ms(), sockets
             )
@@ -240,12 +243,16 @@ class LocalApi:
         await self._require_settled("reconnect")
         parts = self._require_member("reconnect")
         try:
-            given = {split_place(text, self._config.api.port): text for text in request.addresses}
+            given = {split_host_port(text, self._config.api.port): text for text in request.addresses}
         except ValueError as wrong:
             raise Refused(str(wrong)) from None
         answered = await parts.address_search.try_addresses(list(given))
-        by_join_port = await parts.roster_client.try_addresses([each[0] for each in given], self._config.join.port)
-        answered += [each for each in given if each[0] in by_join_port]  # between sites, the API's port may be closed
+        by_join_port = await parts.roster_client.try_addresses(
+            [address[0] for address in given], self._config.join.port
+        )
+        answered += [
+            address for address in given if address[0] in by_join_port
+        ]  # between sites, the API's port may be closed
         with trio.move_on_after(RECONNECT_S_MAX if answered else 0):
             while not parts.link.connection.connected:  # noqa: ASYNC110 the connection has no event for it
                 await trio.sleep(RECONNECT_POLL_S)
@@ -260,7 +267,8 @@ class LocalApi:
             return await ClusterCheck(own.context, parts.doctor, own.health.findings).ask(request.hosts_max)
         if parts is not None:
             return single_host_reply(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
-        examined, name = await HostCheck(self._machine.system, None, list).examine(), self._machine.system.hostname()
+        examined = await HostCheck(self._machine.system, None, list).examine()
+        name = self._machine.system.hostname()
         if await trio.to_thread.run_sync(self._lost.is_lost):
             lost = error("identity", self._lost.cause(), await trio.to_thread.run_sync(self._lost.advice))
             return single_host_reply(examined, name, member=False, why=lost)
@@ -294,12 +302,11 @@ class LocalApi:
     async def check_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None:
-            examined, name = await parts.doctor.examine(), parts.identity.membership.node_name
+            examined = await parts.doctor.examine()
+            name = parts.identity.membership.node_name
         else:
-            examined, name = (
-                await HostCheck(self._machine.system, None, list).examine(),
-                self._machine.system.hostname(),
-            )
+            examined = await HostCheck(self._machine.system, None, list).examine()
+            name = self._machine.system.hostname()
         reply = doctor.DoctorReply(checks=examined.checks, hosts_asked=[name], hosts_answered=[name])
         for finding in examined.findings:
             reply.findings.add(where=name).MergeFrom(finding)
@@ -431,7 +438,8 @@ def _consensus_problem(parts: Parts) -> str:
 
 def _still_a_member(parts: Parts) -> Refused:
     """Returns the refusal for a restore that would discard a state in use."""
-    membership, raft = parts.identity.membership, parts.config.host.state_folder / "raft"
+    membership = parts.identity.membership
+    raft = parts.config.host.state_folder / "raft"
     if parts.voter is not None and not parts.places.voters():
         advice = (
             f"To discard its present state, stop fairwayd, rename {raft}, start fairwayd and restore again; its "
@@ -454,7 +462,7 @@ def _describe_newcomer(system: System) -> objects.NodeDescription:
     return description
 
 
-def _joined(identity: Identity, warnings: list[str]) -> control.JoinClusterReply:
+def _join_reply(identity: Identity, warnings: list[str]) -> control.JoinClusterReply:
     return control.JoinClusterReply(
         cluster_id=identity.cluster_id,
         cluster_name=identity.membership.cluster_name,
@@ -466,12 +474,14 @@ def _joined(identity: Identity, warnings: list[str]) -> control.JoinClusterReply
 
 def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     membership = parts.identity.membership
-    reply.cluster_id, reply.node_id = membership.cluster_id, membership.node_id
+    reply.cluster_id = membership.cluster_id
+    reply.node_id = membership.node_id
     reply.node_name = membership.node_name
     view = parts.agent.view
     reply.revision = view.revision
     reply.task_count = sum(task.status.state == objects.TASK_STATE_RUNNING for task in view.tasks)
-    reply.quorum, reply.is_copy = parts.link.connection.connected, parts.link.connection.is_copy
+    reply.quorum = parts.link.connection.connected
+    reply.is_copy = parts.link.connection.is_copy
     if view.cluster is not None:
         reply.cluster_feature_level = level(view.cluster.feature_level)
     if parts.voter is not None:
@@ -488,7 +498,7 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.PART_CONSENSUS: reply.quorum,
         reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
         reply.PART_NETWORK: parts.agent.network_applied(),
-        reply.PART_SIDE_LOOPS: not background_loops.failing(),
+        reply.PART_SIDE_LOOPS: not background_loops.failing_loops(),
     }
     reply.not_working.extend(part for part, well in works.items() if not well)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]

@@ -10,7 +10,15 @@ from daemon.state.storage_changes import change_storage, conversion_obstacle, is
 from daemon.state.volume_group import Group
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
-from spec.volumes.storage import IMAGE, LOCAL, full_name, kind_words, settled, standalone_problems, volume_and_slots
+from spec.volumes.storage import (
+    IMAGE,
+    LOCAL,
+    format_driver,
+    full_name,
+    standalone_problems,
+    volume_and_slots,
+    with_explicit_file_system,
+)
 from spec.volumes.trash import in_trash, listed_snapshots
 
 
@@ -18,10 +26,11 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
     """Starts converting a volume and its per-slot volumes. Raises Refused."""
     if problems := standalone_problems(asked):
         raise Refused("; ".join(map(str, problems)))
-    asked, nodes = settled(asked), {node.meta.id: node for node in draft.store.table(Node)}
+    asked = with_explicit_file_system(asked)
+    nodes = {node.meta.id: node for node in draft.store.table(Node)}
     require_level(draft, asked)
     beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))
-    due = [each for each in volume_and_slots(named, beside) if not each.removing and each.storage != asked]
+    due = [volume for volume in volume_and_slots(named, beside) if not volume.removing and volume.storage != asked]
     for volume in due:
         if why := _why_not(draft, volume, asked, nodes):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {why}", Kind.NOT_POSSIBLE)
@@ -30,9 +39,10 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
         if not volume.node_id:
             change_storage(draft, volume, asked)
             continue
-        home, new = nodes[volume.node_id], Volume(meta=volume.meta, storage=asked)
-        if words := conversion_obstacle(draft, volume, asked):
-            raise Refused(f"volume {full_name(volume)} cannot be converted: {words}", Kind.NOT_POSSIBLE)
+        home = nodes[volume.node_id]
+        new = Volume(meta=volume.meta, storage=asked)
+        if message := conversion_obstacle(draft, volume, asked):
+            raise Refused(f"volume {full_name(volume)} cannot be converted: {message}", Kind.NOT_POSSIBLE)
         claims.claim_folder(volume, home)
         pool = draft.pools.reserve(home, new)
         volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=asked, pool=pool))
@@ -40,13 +50,13 @@ def convert(draft: Draft, named: Volume, asked: Storage) -> None:
 
 def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node]) -> str:
     if not is_convertible(volume.storage) or not is_convertible(asked):
-        kinds = f"{kind_words(volume.storage)} to {kind_words(asked)}"
+        kinds = f"{format_driver(volume.storage)} to {format_driver(asked)}"
         return f"only the drivers {LOCAL} and {IMAGE} can, not {kinds}; export its data and import them"
     if volume.copies:
         return "it has copies; deploy it without `copies` first, and wait until they are removed"
     if not volume.node_id:
         return ""
-    if names := ", ".join(each.name for each in listed_snapshots(volume)):
+    if names := ", ".join(snapshot.name for snapshot in listed_snapshots(volume)):
         return (
             f"its snapshots would be lost ({names}); export them, and remove them with `fairway volume snapshot --rm`"
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from daemon.leader.orchestration.services.job_runs import begin_run, going
+from daemon.leader.orchestration.services.job_runs import active_runs, begin_run
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import NO_CIPHER, VariableCipher
 from daemon.node.ids import id_of
@@ -66,7 +66,7 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     if service.stopped:
         raise Refused(f"job {name} is stopped; run `fairway start {name}` first", Kind.NOT_POSSIBLE)
     overlap = service.spec.schedule.overlap  # forbid, where there is no schedule
-    if overlap == objects.Schedule.OVERLAP_FORBID and (runs := going(service)):
+    if overlap == objects.Schedule.OVERLAP_FORBID and (runs := active_runs(service)):
         raise Refused(
             f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE
         )
@@ -90,7 +90,7 @@ def _version_to_run(draft: Draft, service: objects.Service, *, waits: bool = Fal
     if not service.transition.HasField("kept_generation"):
         return service
     stored = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    due = unfinished_migrations({each.meta.name: each for each in stored if is_released(each)}, draft.tasks_of)
+    due = unfinished_migrations({other.meta.name: other for other in stored if is_released(other)}, draft.tasks_of)
     if (due or service.transition.retiring) and (kept := kept_version(draft.store, service)) is not None:
         return kept
     if due and not waits and (is_job(service.spec) or all_dependencies(service)):
@@ -107,9 +107,9 @@ def plan_run_once(
 ) -> objects.Service:
     """Creates a one-off job with one task like the service's, but without its ports and routes. Raises Refused."""
     identifier = id_of(request.request_id) if request.request_id else draft.new_id()
-    made = draft.store.get(objects.Service, identifier)
-    if made is not None:  # the answer to the first try was lost
-        return made
+    job = draft.store.get(objects.Service, identifier)
+    if job is not None:  # the answer to the first try was lost
+        return job
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)
@@ -143,7 +143,9 @@ def plan_run_once(
     container.user = request.user or container.user
     container.working_dir = request.working_dir or container.working_dir
     if request.attached:
-        container.attached, container.tty, container.stdin_open = True, request.tty, request.stdin
+        container.attached = True
+        container.tty = request.tty
+        container.stdin_open = request.stdin
     draft.create(once)
     draft.require_feature_level(WORKLOADS_LEVEL)
     return once
@@ -154,7 +156,8 @@ def one_off_service(service: objects.Service, identifier: str) -> objects.Servic
     once = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
     short = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
     once.meta.id, once.meta.name = identifier, f"{short}{ONCE_SUFFIX}{identifier[-ONCE_CHARACTERS:].lower()}"
-    once.meta.tenant, once.meta.format = service.meta.tenant, service.meta.format
+    once.meta.tenant = service.meta.tenant
+    once.meta.format = service.meta.format
     return once
 
 

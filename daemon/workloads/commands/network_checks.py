@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from daemon.node.errors import Refused, about
+from daemon.node.errors import Refused, refusals_at
 from daemon.node.host.safe_values import SafeValues
 from daemon.state.endpoints import frontend_with
 from net import model
@@ -26,17 +26,20 @@ _KEYS = {faults.PORTS: ("ports",), faults.FIXED: ("networks",), faults.POLICY: (
 
 def has_rules(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service adds firewall rules beyond those that the cluster itself assigns."""
-    return spec.HasField("policy") or bool(spec.fixed_addresses) or any(each.published for each in spec.ports)
+    return spec.HasField("policy") or bool(spec.fixed_addresses) or any(port.published for port in spec.ports)
 
 
 def sample_network(app: control.AppSpec, values: SafeValues | None = None) -> model.DesiredNetwork:
     """Returns the network of a host that runs one task of each service. Names stand for ids."""
-    values, frontends = values or SafeValues(faults.PLANNER), []
-    for name in sorted(each for each in app.services if app.services[each].networks):
+    values = values or SafeValues(faults.PLANNER)
+    frontends = []
+    for name in sorted(name for name in app.services if app.services[name].networks):
         meta = objects.Meta(id=name, name=name, tenant=app.tenant or DEFAULT_TENANT)
         service = objects.Service(meta=meta, app=app.name, spec=app.services[name])
         frontends.append(
-            values.frontend(frontend_with(service, {each: f"{each}.id" for each in service.spec.networks}))
+            values.frontend(
+                frontend_with(service, {network_name: f"{network_name}.id" for network_name in service.spec.networks})
+            )
         )
     return _host_with(frontends)
 
@@ -49,15 +52,17 @@ def check_network(app: control.AppSpec) -> None:
         part, error = found
         rules = _rule_paths(desired, part.owner_id)
         below = (*_KEYS[faults.POLICY], *rules[part]) if part in rules else _KEYS.get(part.name, ())
-        with about(("services", part.owner_id, *below)):
+        with refusals_at(("services", part.owner_id, *below)):
             raise Refused(f"hosts cannot apply service {app.name}/{part.owner_id}: {error}")
 
 
 def check_policies(policies: Mapping[int, objects.Policy]) -> None:
     """Does what `check_network` does for standalone policies, which are keyed by their index in the request."""
-    values, frontends = SafeValues(faults.PLANNER), []
+    values = SafeValues(faults.PLANNER)
+    frontends = []
     for index, stored in policies.items():
-        name, tried = str(index), objects.Policy()
+        name = str(index)
+        tried = objects.Policy()
         tried.CopyFrom(stored)
         tried.meta.id = name
         # As the policy of a service it selects nothing else, so the work is linear.
@@ -67,34 +72,47 @@ def check_policies(policies: Mapping[int, objects.Policy]) -> None:
     desired = _host_with(frontends)
     if (found := _first_fault(desired, values.boundary.faults)) is not None:
         part, error = found
-        with about(("policies", int(part.owner_id), *_rule_paths(desired, part.owner_id).get(part, ()))):
+        with refusals_at(("policies", int(part.owner_id), *_rule_paths(desired, part.owner_id).get(part, ()))):
             raise Refused(f"hosts cannot apply policy {policies[int(part.owner_id)].meta.name}: {error}")
 
 
 def _host_with(frontends: Sequence[model.Frontend]) -> model.DesiredNetwork:
     tasks = [
-        model.LocalTask(each.service_id, task_address(number), each.networks, service_id=each.service_id)
-        for number, each in enumerate(frontends)
+        model.LocalTask(frontend.service_id, task_address(number), frontend.networks, service_id=frontend.service_id)
+        for number, frontend in enumerate(frontends)
     ]
-    network_ids = sorted({network_id for each in frontends for network_id in each.networks})
+    network_ids = sorted({network_id for frontend in frontends for network_id in frontend.networks})
     return model.DesiredNetwork(
         SAMPLE_CONFIG,
         SAMPLE_HOST,
-        frontends=[replace(each, vip=virtual_address(number)) for number, each in enumerate(frontends)],
+        frontends=[replace(frontend, vip=virtual_address(number)) for number, frontend in enumerate(frontends)],
         endpoints=[
-            model.Endpoint(e.task_id, f"{e.task_id}.1", e.service_id, SAMPLE_HOST.node_id, e.address, True, e.networks)
-            for e in tasks
+            model.Endpoint(
+                task.task_id,
+                f"{task.task_id}.1",
+                task.service_id,
+                SAMPLE_HOST.node_id,
+                task.address,
+                True,
+                task.networks,
+            )
+            for task in tasks
         ],
-        networks=[model.NetworkInfo(each, number, each, "", "") for number, each in enumerate(network_ids, start=1)],
+        networks=[
+            model.NetworkInfo(network_id, number, network_id, "", "")
+            for number, network_id in enumerate(network_ids, start=1)
+        ],
         tasks=tuple(tasks),
     )
 
 
 def _first_fault(desired: model.DesiredNetwork, unreadable: Mapping[str, str]) -> tuple[Part, str] | None:
-    firewall, names, index = faults.FirewallFaults(), NameIndex(), DesiredIndex()
+    firewall = faults.FirewallFaults()
+    names = NameIndex()
+    index = DesiredIndex()
     firewall.search(desired, lambda: RulesetPlan("fwx0", "fwt*"), lambda _: None)
-    services = {each.service_id for each in desired.frontends}
-    if part := next((each for each in firewall.failed_parts(desired) if each.owner_id in services), None):
+    services = {frontend.service_id for frontend in desired.frontends}
+    if part := next((part for part in firewall.failed_parts(desired) if part.owner_id in services), None):
         return part, firewall.faults[part.owner_id]
     names.advance(desired, index, index.advance(desired))
     return next(((Part(owner_id), error) for owner_id, error in {**names.faults, **unreadable}.items()), None)

@@ -21,7 +21,7 @@ def mount_warnings(permission: Permission, config: Config) -> list[str]:
     found = {
         str(folder): what
         for folder, what in (*_folders(config), *_folders(Config()))
-        if any(is_below(str(folder), each) or is_below(each, str(folder)) for each in paths)
+        if any(is_below(str(folder), path) or is_below(path, str(folder)) for path in paths)
     }
     if not found:
         return []
@@ -30,7 +30,8 @@ def mount_warnings(permission: Permission, config: Config) -> list[str]:
 
 
 def _folders(config: Config) -> list[tuple[Path, str]]:
-    state, run = config.host.state_folder, config.host.run_folder
+    state = config.host.state_folder
+    run = config.host.run_folder
     return [
         (config.identity_folder, "the cluster key and the host's certificates"),
         (state / "raft", "the cluster's store"),

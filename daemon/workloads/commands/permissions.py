@@ -52,13 +52,14 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
     knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(draft.store))
     wanted.delegated = knowingly and not wanted.limit and not request.admins_only
     cluster = _cluster(draft.store)
-    same = [each for each in cluster.permissions if _identity(each) == _identity(wanted)]
+    same = [permission for permission in cluster.permissions if _identity(permission) == _identity(wanted)]
     if same and not request.admins_only and same[0].read_only <= wanted.read_only:
         return same[0]
-    wanted.actor, wanted.since_unix_ms = actor, draft.now_unix_ms
-    kept = [each for each in cluster.permissions if _identity(each) != _identity(wanted)]
+    wanted.actor = actor
+    wanted.since_unix_ms = draft.now_unix_ms
+    kept = [permission for permission in cluster.permissions if _identity(permission) != _identity(wanted)]
     if request.admins_only:  # takes back one that was delegated
-        kept = [each for each in kept if _identity(each)[:-1] != _identity(wanted)[:-1]]
+        kept = [existing for existing in kept if _identity(existing)[:-1] != _identity(wanted)[:-1]]
     set_permissions(draft, [*kept, wanted])
     if tenant:
         draft.require_feature_level(ACCESS_LEVEL)
@@ -94,7 +95,7 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
     wanted = _validated(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
     isolated = isolated_tenants(store)
-    leaving = [each for each in cluster.permissions if _matches(each, wanted, isolated)]
+    leaving = [permission for permission in cluster.permissions if _matches(permission, wanted, isolated)]
     if not leaving:
         what = " ".join(filter(None, [KIND_NAMES[wanted.kind], wanted.value]))
         raise Refused(
@@ -102,8 +103,11 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
             Kind.NOT_FOUND,
         )
     names = _names(store)
-    removed = [PermissionView(permission=each, node=names.get(each.node_id, each.node_id)) for each in leaving]
-    kept = [each for each in cluster.permissions if each not in leaving]
+    removed = [
+        PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
+        for permission in leaving
+    ]
+    kept = [permission for permission in cluster.permissions if permission not in leaving]
     set_permissions(draft, kept)
     return control.DisallowReply(removed=removed)
 
@@ -112,7 +116,7 @@ def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cl
     """Returns the cluster without the permissions of a removed host."""
     after = deepcopy(cluster)
     del after.permissions[:]
-    after.permissions.extend(each for each in cluster.permissions if each.node_id != node_id)
+    after.permissions.extend(permission for permission in cluster.permissions if permission.node_id != node_id)
     return after
 
 
@@ -120,18 +124,18 @@ def permission_views(store: Store) -> list[PermissionView]:
     """Returns all stored permissions, followed by those from the hosts' own configuration."""
     names = _names(store)
     found = [
-        PermissionView(permission=each, node=names.get(each.node_id, each.node_id))
-        for each in _cluster(store).permissions
+        PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
+        for permission in _cluster(store).permissions
     ]
     found.sort(key=lambda view: (view.permission.kind, view.permission.value, view.permission.app, view.node))
     for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
-        for permission in _configured(node.description.permissions):
+        for permission in _configured_permissions(node.description.permissions):
             permission.node_id = node.meta.id
             found.append(PermissionView(permission=permission, node=node.meta.name, configured=True))
     return found
 
 
-def _configured(own: objects.HostPermissions) -> Iterator[Permission]:
+def _configured_permissions(own: objects.HostPermissions) -> Iterator[Permission]:
     yield from (Permission(kind=MOUNT, value=path) for path in own.mounts)
     yield from (Permission(kind=DEVICE, value=path) for path in own.devices)
     if own.host_network:
@@ -160,7 +164,8 @@ def _validated(store: Store, asked: Permission, node: str, tenant: str) -> Permi
     for name in filter(None, (asked.app, asked.service, asked.tenant)):
         if problem := app_name_problem(name):
             raise Refused(f"{name!r} names no app or service: {problem}")
-    found.app, found.service = asked.app, asked.service
+    found.app = asked.app
+    found.service = asked.service
     if tenant:
         found.tenant = find_tenant(store, tenant).meta.name
     elif asked.app:
@@ -209,8 +214,17 @@ def _matches(permission: Permission, wanted: Permission, isolated: frozenset[str
     )
 
 
-def _identity(each: Permission) -> tuple[object, ...]:
-    return (each.kind, each.value, each.limit, each.node_id, each.tenant, each.app, each.service, each.delegated)
+def _identity(permission: Permission) -> tuple[object, ...]:
+    return (
+        permission.kind,
+        permission.value,
+        permission.limit,
+        permission.node_id,
+        permission.tenant,
+        permission.app,
+        permission.service,
+        permission.delegated,
+    )
 
 
 def _cluster(store: Store) -> objects.Cluster:

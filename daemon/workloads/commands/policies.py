@@ -60,7 +60,8 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
         before = table.unique("name", key)
         change = reply.changes.add(name=wanted.meta.name, tenant=wanted.meta.tenant, action=Change.UNCHANGED)
         if before is None:
-            wanted.meta.id, wanted.meta.format = draft.new_id(), 1
+            wanted.meta.id = draft.new_id()
+            wanted.meta.format = 1
             draft.create(wanted)
             change.action = Change.CREATE
         else:
@@ -108,13 +109,13 @@ def _operator_fields(asked: objects.Policy) -> objects.Policy:
 
 def _warnings(store: Store, policy: objects.Policy) -> Iterator[str]:
     found = [frontend_of(store, service) for service in store.table(objects.Service)]
-    services = [frontend_value(each) for each in found if each is not None]
+    services = [frontend_value(service) for service in found if service is not None]
     value = policy_value(policy)
-    if not any(matches(value.selects, each) for each in services):
+    if not any(matches(value.selects, service) for service in services):
         yield f"policy {policy.meta.name} selects no service that is there now"
     for selector in dict.fromkeys(selectors(value)):
         seen = store is unfiltered(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
         if not seen:
             yield f"policy {policy.meta.name}: tenant {selector.tenant} needs a matching rule of its own"
-        elif not any(matches(selector, each) for each in services):
+        elif not any(matches(selector, service) for service in services):
             yield f"policy {policy.meta.name}: nothing that is there now is {selector}"

@@ -59,39 +59,43 @@ class AppFiles:
             self.draft.require_feature_level(WORKLOADS_LEVEL)
         for mount in all_files(spec):
             version = self._version(mount)
-            mount.file_id, mount.version = version.meta.id, version.version
+            mount.file_id = version.meta.id
+            mount.version = version.version
 
     def warnings(self, specs: Mapping[str, objects.ServiceSpec]) -> Iterator[str]:
         """Warns where a new generated secret may take the place of a password that a database has."""
-        fresh = [name for (_, name), each in self._versions.items() if each.generated and each.version == 1]
+        fresh = [name for (_, name), version in self._versions.items() if version.generated and version.version == 1]
         table = self.draft.store.table(objects.TaskFile)
         fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
         if not fresh:
             return
-        own = (each for each in table.grouped(_tenant_of, self.tenant) if each.app == self.app and not each.in_trash)
+        own = (file for file in table.grouped(_tenant_of, self.tenant) if file.app == self.app and not file.in_trash)
         dropped = {
-            each.meta.name for each in own if each.generated and (each.kind, each.meta.name) not in self._versions
+            file.meta.name for file in own if file.generated and (file.kind, file.meta.name) not in self._versions
         }
         for name in sorted(dropped):
             yield (
                 f"secret {fresh[0]} gets a new value, and {name} is no longer used; if a database has that password, "
                 f"keep it with `name: {name}`"
             )
-        volumes = {each.meta.name for each in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))}
-        for name in sorted(specs) if not dropped else ():
-            has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
-            if has_data and any(each.name in fresh for each in specs[name].container.files):
-                yield (
-                    f"service {name} has data and gets a newly generated secret; if that is the password "
-                    "of its database, change it there too"
-                )
+        volumes = {
+            volume.meta.name for volume in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))
+        }
+        if not dropped:
+            for name in sorted(specs):
+                has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
+                if has_data and any(file.name in fresh for file in specs[name].container.files):
+                    yield (
+                        f"service {name} has data and gets a newly generated secret; if that is the password "
+                        "of its database, change it there too"
+                    )
 
     def _version(self, mount: objects.FileMount) -> objects.TaskFile:
         key = (mount.kind, mount.name)
         known = self._versions.get(key)
         if known is None:
-            own = next((one for one in self.prepared if (one.kind, one.meta.name) == key), None)
-            known = self._versions[key] = self._external(mount) if own is None else self._own(own)
+            own = next((file for file in self.prepared if (file.kind, file.meta.name) == key), None)
+            known = self._versions[key] = self._external(mount) if own is None else self._create_app_version(own)
         return known
 
     def _external(self, mount: objects.FileMount) -> objects.TaskFile:
@@ -105,10 +109,12 @@ class AppFiles:
         self.draft.check(newest)
         return newest
 
-    def _own(self, prepared: objects.TaskFile) -> objects.TaskFile:
-        word, name = format_file_kind(prepared.kind), prepared.meta.name
+    def _create_app_version(self, prepared: objects.TaskFile) -> objects.TaskFile:
+        word = format_file_kind(prepared.kind)
+        name = prepared.meta.name
         versions = versions_of(self.draft.store, self.tenant, prepared.kind, name)
-        newest, present = next(reversed(versions), None), self._present(versions)
+        newest = next(reversed(versions), None)
+        present = self._current_version(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
         if present is not None and prepared.generated:  # a value that a file had so far stays
             kept = self.draft.edit(
@@ -136,18 +142,24 @@ class AppFiles:
             )
         return create_version(self.draft, prepared, newest, self.app)
 
-    def _present(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
+    def _current_version(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
         """Returns the version that the app has, which after a rollback is not the newest. Raises Refused if the name
         has another owner; one that only another app's earlier releases have is free."""
         if not versions:
             return None
-        newest, services = versions[-1], self.draft.store.table(objects.Service)
+        newest = versions[-1]
+        services = self.draft.store.table(objects.Service)
         if newest.app == self.app:
-            own = [] if newest.generated else [each for each in versions if each.app == self.app]
-            specs = (each.spec for each in services.by("app", (self.tenant, self.app)) if not each.removing)
+            own = [] if newest.generated else [version for version in versions if version.app == self.app]
+            specs = (service.spec for service in services.by("app", (self.tenant, self.app)) if not service.removing)
             mounted = {mount.file_id for spec in specs for mount in all_files(spec)}
-            return next((each for each in reversed(own) if each.meta.id in mounted), newest)
-        users = (user for each in versions if each.app != self.app for user in services.grouped(files_of, each.meta.id))
+            return next((file for file in reversed(own) if file.meta.id in mounted), newest)
+        users = (
+            user
+            for version in versions
+            if version.app != self.app
+            for user in services.grouped(files_of, version.meta.id)
+        )
         if newest.app and not newest.generated and not any(users):
             return None
         whose = f"of app {newest.app}" if newest.app else "an operator's"
@@ -164,7 +176,9 @@ def plan_create_file(
 ) -> control.CreateFileReply:
     """Creates a secret or config, or a new version, which its services get through new tasks. Raises Refused."""
     reply = control.CreateFileReply()
-    tenant, kind, name = prepared.meta.tenant, prepared.kind, prepared.meta.name
+    tenant = prepared.meta.tenant
+    kind = prepared.kind
+    name = prepared.meta.name
     word = format_file_kind(kind)
     newest = newest_of(draft.store, tenant, kind, name)
     if not request.new_version and newest is not None:
@@ -172,9 +186,9 @@ def plan_create_file(
         raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
     if request.new_version and newest is None:
         files = (
-            each for each in draft.store.table(objects.TaskFile) if (each.meta.tenant, each.kind) == (tenant, kind)
+            file for file in draft.store.table(objects.TaskFile) if (file.meta.tenant, file.kind) == (tenant, kind)
         )
-        of_apps = sorted({each.meta.name for each in files if each.meta.name == f"{each.app}_{name}"})
+        of_apps = sorted({file.meta.name for file in files if file.meta.name == f"{file.app}_{name}"})
         hint = f" (did you mean {' or '.join(of_apps[:2])}?)" if of_apps else ""
         raise Refused(f"there is no {word} {name}{hint}; `fairway {word} create` makes it", Kind.NOT_FOUND)
     if newest is not None and newest.app and not newest.generated:
@@ -186,11 +200,12 @@ def plan_create_file(
     if newest is not None and not prepared.meta.labels:
         prepared.meta.labels.update(newest.meta.labels)
     if newest is not None:
-        prepared.generated, prepared.outlives_app = newest.generated, newest.outlives_app
-    made = create_version(draft, prepared, newest, newest.app if newest is not None else "")
-    reply.file.CopyFrom(redacted(made))
+        prepared.generated = newest.generated
+        prepared.outlives_app = newest.outlives_app
+    created = create_version(draft, prepared, newest, newest.app if newest is not None else "")
+    reply.file.CopyFrom(redacted(created))
     if newest is not None and not request.keep_services:
-        reply.services.extend(move_services(draft, made, newest.version))
+        reply.services.extend(move_services(draft, created, newest.version))
     return reply
 
 
@@ -201,15 +216,20 @@ def _tenant_of(file: objects.TaskFile) -> tuple[str]:
 def create_version(
     draft: Draft, prepared: objects.TaskFile, newest: objects.TaskFile | None, app: str
 ) -> objects.TaskFile:
-    tenant, table = prepared.meta.tenant, unfiltered(draft.store).table(objects.TaskFile)
+    tenant = prepared.meta.tenant
+    table = unfiltered(draft.store).table(objects.TaskFile)
     if len(table.derived(Groups, _tenant_of).ids.get(tenant, ())) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
-    made = deepcopy(prepared)
-    made.meta.id, made.app, made.fingerprint = draft.new_id(), app, prepared.fingerprint[:FINGERPRINT_BYTES]
-    made.meta.version = 0  # `prepared` may be a stored version
-    made.version = newest.version + 1 if newest is not None else 1
-    draft.create(made)
-    return made
+    new_version = deepcopy(prepared)
+    new_version.meta.id, new_version.app, new_version.fingerprint = (
+        draft.new_id(),
+        app,
+        prepared.fingerprint[:FINGERPRINT_BYTES],
+    )
+    new_version.meta.version = 0  # `prepared` may be a stored version
+    new_version.version = newest.version + 1 if newest is not None else 1
+    draft.create(new_version)
+    return new_version
 
 
 def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
@@ -218,7 +238,7 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     moved = []
     # The name may have been another app's before, whose services must not get the present owner's value.
     versions = versions_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
-    foreign = {each.meta.id for each in versions if each.app != file.app}
+    foreign = {version.meta.id for version in versions if version.app != file.app}
     users = [
         service
         for service in draft.store.table(objects.Service)
@@ -227,7 +247,8 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     for service in users:
         after = draft.edit(service)
         for mount in _mounts(after, file, foreign):
-            mount.file_id, mount.version = file.meta.id, file.version
+            mount.file_id = file.meta.id
+            mount.version = file.version
         new_tasks = after.spec.container != service.spec.container  # else only its routes use it
         if new_tasks and is_job(after.spec):
             after.generation += 1
@@ -255,7 +276,8 @@ def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType
     word = format_file_kind(kind)
     if not versions:
         raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
-    newest, users = versions[-1], sorted({user for file in versions for user in users_of(draft.store, file)})
+    newest = versions[-1]
+    users = sorted({user for file in versions for user in users_of(draft.store, file)})
     if newest.app and not newest.outlives_app and (users or newest.generated):
         raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
     if users:

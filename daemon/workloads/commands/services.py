@@ -43,7 +43,8 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
             why = f"to hold its schedule, run `fairway service pause {service.app}/{service.meta.name}`"
         raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {why}", Kind.NOT_POSSIBLE)
     if service.spec.HasField("autoscale"):
-        low, high = service.spec.autoscale.replicas_min, service.spec.autoscale.replicas_max
+        low = service.spec.autoscale.replicas_min
+        high = service.spec.autoscale.replicas_max
         raise Refused(
             f"service {service.app}/{service.meta.name} cannot be scaled by hand: the number of its tasks follows "
             f"their load, from {low} to {high}; change the bounds of x-fairway.autoscale in its file, or take it out, "
@@ -96,12 +97,14 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     check_removable(store, app, store.table(objects.Network).by("app", key))
     if request.volumes:
         check_removable(store, app, store.table(objects.Volume).by("app", key))
-    services = sorted(store.table(objects.Service).by("app", key), key=lambda one: one.meta.name)
+    services = sorted(store.table(objects.Service).by("app", key), key=lambda service: service.meta.name)
     names = [service.meta.name for service in services]
     mark_removing(draft, services)
     if request.volumes:
         anonymous = anonymous_volumes.of_app(draft, *key)
-        unowned = (each for each in anonymous if each.anonymous.service not in names or each.anonymous.files_digest)
+        unowned = (
+            volume for volume in anonymous if volume.anonymous.service not in names or volume.anonymous.files_digest
+        )
         for volume in (*store.table(objects.Volume).by("app", key), *unowned):
             if not (volume.removing or in_trash(volume) or volume.meta.name in request.kept_volumes):
                 mark_removed(draft, draft.edit(volume), cause, entry_id(removal_of(app), volume.meta.id))
@@ -111,7 +114,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
 def app_trash_id(draft: Draft, request: control.RemoveAppRequest) -> str:
     """Returns the id under which the drafted removal puts data into the trash; empty if it has none for it."""
     app = _app_or_its_volumes(draft.store, request)
-    has_named = any(added_entry_id(draft, each) for each in draft.changed(objects.Volume))
+    has_named = any(added_entry_id(draft, volume_id) for volume_id in draft.changed(objects.Volume))
     return removal_of(app) if has_named or anonymous_volumes.of_app(draft, app.meta.tenant, app.meta.name) else ""
 
 

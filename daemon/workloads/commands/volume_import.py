@@ -16,14 +16,14 @@ from daemon.state.storage_changes import require
 from daemon.state.tasks import named_volumes
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import is_template, users_of
-from daemon.state.volumes import bind, check_found, check_unused
+from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.view import caller_view
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
 from spec.formatting import names_text
-from spec.volumes.storage import Can, full_name
+from spec.volumes.storage import DriverCapability, full_name
 from spec.volumes.trash import is_listed, is_named
 
 
@@ -43,13 +43,13 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
         raise Refused(f"{name} stands for one volume per host; name one of them, such as {full_name(volume)}.1")
     if volume.HasField("refill"):
         raise Refused(f"{name} is being restored from the trash", Kind.NOT_POSSIBLE)
-    require(draft, volume, Can.FILES, "be imported into")
-    check_found(volume)
+    require(draft, volume, DriverCapability.FILES, "be imported into")
+    check_data_not_missing(volume)
     check_unused(volume, store.table(objects.Task))
     wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
     if volume.node_id and wanted not in ("", volume.node_id):
-        held = store.get(objects.Node, volume.node_id)
-        raise Refused(f"{name} is on {held.meta.name if held else volume.node_id} already", Kind.NOT_POSSIBLE)
+        holder = store.get(objects.Node, volume.node_id)
+        raise Refused(f"{name} is on {holder.meta.name if holder else volume.node_id} already", Kind.NOT_POSSIBLE)
     if not volume.node_id:
         bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
     clear_holder(volume)
@@ -63,7 +63,7 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
 def unmounted_warnings(store: Store, volume: objects.Volume) -> Iterator[str]:
     """Warns if the volume's app mounts only other volumes, as after a mistake in the name."""
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
-    mounted = sorted({name for each in services for name in named_volumes(each.spec)})
+    mounted = sorted({name for service in services for name in named_volumes(service.spec)})
     if mounted and is_named(volume) and not any(users_of(Draft(store, 0, str), volume)):
         yield f"no service mounts {full_name(volume)}; the app uses {names_text(mounted, 'volumes')}"
 
@@ -124,7 +124,9 @@ def host_for(draft: Draft, volume: objects.Volume) -> str:
     }
     if not ready:
         raise Refused("no host takes new volumes now; `fairway host ls` shows them", Kind.NOT_POSSIBLE)
-    near = {each.node_id for each in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
+    near = {other.node_id for other in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
     counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
-    full = {each for each, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
-    return min(ready, key=lambda each: (each in full, each not in near, counts[each], ready[each].meta.name))
+    full = {node_id for node_id, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
+    return min(
+        ready, key=lambda node_id: (node_id in full, node_id not in near, counts[node_id], ready[node_id].meta.name)
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.backup_retention import KNOWN_MAX, expired, format_backups
+from daemon.state.backup_retention import KNOWN_MAX, expired_backups, format_backups
 from daemon.state.backups import find_target, loses_backups
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -15,13 +15,13 @@ from proto.backup_policy_pb2 import BackupPolicy
 from proto.objects_pb2 import Service, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import check_policy, retention_words
-from spec.volumes.storage import Can, capabilities, full_name, volume_and_slots
+from spec.volumes.backups import check_policy, format_retention
+from spec.volumes.storage import DriverCapability, capabilities, full_name, volume_and_slots
 
 
 def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
     require_level(draft.store, RECOVERY_LEVEL, "schedules of volumes outside Compose files")
-    if Can.FILES not in capabilities(volume.storage):
+    if DriverCapability.FILES not in capabilities(volume.storage):
         raise Refused(f"volume {full_name(volume)} holds no files, and cannot be backed up", Kind.NOT_POSSIBLE)
     if not policy.target:
         raise Refused(f"volume {full_name(volume)} has no backup target yet; name one with --to")
@@ -61,7 +61,9 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
     status = volume.backup_status
     status.due_unix_ms = 0
     if policy is None or not policy.cron:
-        status.failure, status.failures, status.owed_since_unix_ms = "", 0, 0
+        status.failure = ""
+        status.failures = 0
+        status.owed_since_unix_ms = 0
     if policy is None or not loses_backups(before, volume):
         return ""
     status.retention_due = True
@@ -69,11 +71,12 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
 
 
 def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
-    known, was = before.backup_status.known, retention_words(before.backup.keep) or "all"
-    change = f"volume {before.meta.name} keeps fewer backups ({was} -> {retention_words(policy.keep)})"
+    known = before.backup_status.known
+    was = format_retention(before.backup.keep) or "all"
+    change = f"volume {before.meta.name} keeps fewer backups ({was} -> {format_retention(policy.keep)})"
     if before.backup.cron != policy.cron:
         change += " and has another schedule"
-    going = expired(known, policy, now_unix_ms)
+    going = expired_backups(known, policy, now_unix_ms)
     if not 0 < len(known) < KNOWN_MAX:
         return (
             f"{change}: this removes those of `fairway backup ls --volume {full_name(before)}` that it no longer covers"

@@ -15,7 +15,7 @@ from daemon.state.services import has_own_volumes, slots_of
 from daemon.state.storage_changes import grow, require
 from daemon.state.trash import entries_of_app, has_trash, mark_removed, new_record
 from daemon.state.volume_group import Group, is_template, users_of
-from daemon.state.volumes import bind, check_found, check_unused, clones_of
+from daemon.state.volumes import bind, check_data_not_missing, check_unused, clones_of
 from daemon.state.voters import few_voters_warning, why_no_majority_without
 from daemon.workloads.commands.adoption import adopt
 from daemon.workloads.commands.conversion import convert
@@ -32,14 +32,14 @@ from spec.volumes.storage import (
     IMAGE,
     SIZE_BYTES_MAX,
     SNAPSHOTS_MAX,
-    Can,
+    DriverCapability,
     capabilities,
     fails_over,
+    format_driver,
+    format_state,
     full_name,
-    kind_words,
     lag_ms,
     snapshot_id,
-    state_words,
 )
 from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 
@@ -99,12 +99,12 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
 def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, ExportVolumeRequest]:
     """Returns the volume's node id and the export request to send there. Raises Refused."""
     volume = find_volume(store, request.volume)
-    require(Draft(store, 0, str), volume, Can.FILES, "be exported")
-    check_found(volume)
+    require(Draft(store, 0, str), volume, DriverCapability.FILES, "be exported")
+    check_data_not_missing(volume)
     if not volume.node_id:
         raise _refusal(volume, "has no data yet")
     if not request.snapshot and not request.live:
-        has_snapshots = volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+        has_snapshots = volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
         other_way = "--snapshot or --live" if has_snapshots else "--live, which reads files while they change"
         check_unused(volume, store.table(objects.Task), f", or use {other_way}")
     snapshot = find_snapshot(volume, request.snapshot).id if request.snapshot else ""
@@ -112,15 +112,17 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
 
 
 def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
-    known = {each.name: each for each in listed_snapshots(volume) if each.handle and not each.discard}
+    known = {
+        snapshot.name: snapshot for snapshot in listed_snapshots(volume) if snapshot.handle and not snapshot.discard
+    }
     if name not in known:
         have = ", ".join(known) or "none"
         raise Refused(f"volume {full_name(volume)} has no snapshot {name!r}; it has {have}", Kind.NOT_FOUND)
     return known[name]
 
 
-def _refusal(volume: Volume, words: str) -> Refused:
-    return Refused(f"volume {full_name(volume)} {words}", Kind.NOT_POSSIBLE)
+def _refusal(volume: Volume, message: str) -> Refused:
+    return Refused(f"volume {full_name(volume)} {message}", Kind.NOT_POSSIBLE)
 
 
 def _nodes(store: Store) -> dict[str, Node]:
@@ -134,15 +136,15 @@ def _check_single(draft: Draft, volume: Volume) -> None:
 
 def _check_open(draft: Draft, volume: Volume) -> Node:
     _check_single(draft, volume)
-    require(draft, volume, Can.SNAPSHOT, "take snapshots")
-    check_found(volume)
+    require(draft, volume, DriverCapability.SNAPSHOT, "take snapshots")
+    check_data_not_missing(volume)
     node = draft.store.get(Node, volume.node_id)
     if not volume.created:
         raise _refusal(volume, "has no data yet")
     if node is None or node.state != objects.NODE_STATE_READY:
         raise _refusal(volume, "is on a host that does not answer")
     if volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move") or volume.HasField("restore"):
-        raise _refusal(volume, f"is not ready: {state_words(volume)}")
+        raise _refusal(volume, f"is not ready: {format_state(volume)}")
     return node
 
 
@@ -160,7 +162,7 @@ def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
 
 
 def check_new_snapshot(volume: Volume, name: str) -> None:
-    if any(each.name == name for each in listed_snapshots(volume)):
+    if any(snapshot.name == name for snapshot in listed_snapshots(volume)):
         raise Refused(f"volume {full_name(volume)} has a snapshot {name} already", Kind.CONFLICT)
     if len(listed_snapshots(volume)) >= SNAPSHOTS_MAX:
         raise Refused(f"volume {full_name(volume)} has {SNAPSHOTS_MAX} snapshots; remove one first", Kind.EXHAUSTED)
@@ -179,7 +181,7 @@ def _remove_snapshot(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, for
 
 def _restore(draft: Draft, volume: Volume, name: str) -> None:
     _check_open(draft, volume)
-    if Can.ATTACH in capabilities(volume.storage):
+    if DriverCapability.ATTACH in capabilities(volume.storage):
         raise _refusal(volume, "cannot be restored in place; clone the snapshot instead")
     check_unused(volume, draft.store.table(objects.Task))
     begin_roll_back(draft, volume, find_snapshot(volume, name))
@@ -213,7 +215,8 @@ def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
 
 def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     _check_single(draft, volume)
-    nodes, name = _nodes(draft.store), target.meta.name
+    nodes = _nodes(draft.store)
+    name = target.meta.name
     if force and volume.claim.csi_node_ids:
         claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
         waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
@@ -223,7 +226,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         take_found(draft, volume, target)
         return
     if not claims.complete_copies(volume) or not force:
-        check_found(volume)
+        check_data_not_missing(volume)
     if volume.node_id == target.meta.id:
         Group(draft, volume, nodes).give_up_move("an operator has cancelled it")
         volume.ClearField("failure")
@@ -233,7 +236,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     if not volume.node_id:
         bind(draft, volume, target)
         return
-    require(draft, volume, Can.MOVE, "be moved")
+    require(draft, volume, DriverCapability.MOVE, "be moved")
     group = Group(draft, volume, nodes)
     lost = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
     lost = lost or volume.search.restored
@@ -245,14 +248,16 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         raise _refusal(volume, f"cannot move: {name} {why}")
     if not lost:
         group.begin_move(target, drain=False)
-    elif any(claims.is_leased(each) and Can.ATTACH in capabilities(each.storage) for each in group.volumes):
+    elif any(
+        claims.is_leased(member) and DriverCapability.ATTACH in capabilities(member.storage) for member in group.volumes
+    ):
         raise _refusal(volume, "cannot move before its lease has run out: two hosts would damage its file system")
     elif force:
         group.fail_over(target)
     else:
         risk = ", and if that host still runs, both write until its lease runs out" if claims.is_leased(volume) else ""
-        words = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
-        raise _refusal(volume, f"cannot be handed over, because its host fails. {words}")
+        message = f"With --force, {name} takes over at once: changes that have not reached it are lost{risk}"
+        raise _refusal(volume, f"cannot be handed over, because its host fails. {message}")
 
 
 def _reset(draft: Draft, volume: Volume) -> None:
@@ -277,12 +282,15 @@ def give_up_data(draft: Draft, volume: Volume, why: str) -> None:
     if volume.HasField("claim"):
         claims.unbind(volume, draft.new_id)
         volume.ClearField("copies")
-    volume.node_id, volume.problem, volume.unchanged = "", "", False
+    volume.node_id = ""
+    volume.problem = ""
+    volume.unchanged = False
     volume.ClearField("search")
 
 
 def _remove(draft: Draft, volume: Volume, force: bool) -> None:
-    slot, nodes = volume.meta.name.rpartition(".")[2], _nodes(draft.store)
+    slot = volume.meta.name.rpartition(".")[2]
+    nodes = _nodes(draft.store)
     for service, _ in users_of(draft, volume):
         own = has_own_volumes(service.spec) and slot.isdecimal()
         if not own or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
@@ -299,12 +307,16 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
 
 def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     """Yields lines that say where a volume is, what it waits for, and which hosts could take it. Raises Refused."""
-    volume, draft, nodes = find_volume(store, text), Draft(store, now_unix_ms, str), _nodes(store)
+    volume = find_volume(store, text)
+    draft = Draft(store, now_unix_ms, str)
+    nodes = _nodes(store)
     names = {node_id: node.meta.name for node_id, node in nodes.items()}
-    yield f"{full_name(volume)}: {kind_words(volume.storage)}; {state_words(volume) or 'ready'}"
+    yield f"{full_name(volume)}: {format_driver(volume.storage)}; {format_state(volume) or 'ready'}"
     if is_template(draft, volume):
         yield f"Each task has a volume of its own, such as {full_name(volume)}.1."
-    yield from (f"Next step: {each.advice}." for each in volume.problems if each.kind in ("went-back", "started-anew"))
+    yield from (
+        f"Next step: {problem.advice}." for problem in volume.problems if problem.kind in ("went-back", "started-anew")
+    )
     yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)
@@ -318,7 +330,8 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
             refusal = draft.pools.refusal(node, [volume])
             yield f"{node.meta.name} {refusal.verb_one if refusal else 'can take it'}."
         return
-    group, claim = Group(draft, volume, nodes), volume.claim
+    group = Group(draft, volume, nodes)
+    claim = volume.claim
     down = "" if group.home and group.home.state == objects.NODE_STATE_READY else ", which does not answer"
     yield f"It is on {names.get(volume.node_id, 'a removed host')}{down}."
     if claim.lease_ms:
@@ -330,13 +343,13 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         how = "being removed" if copy.discard else how + (f": {copy.problem}" if copy.problem else "")
         yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {how}."
     if snapshots := listed_snapshots(volume):
-        yield f"Snapshots: {', '.join(each.name for each in snapshots)}."
+        yield f"Snapshots: {', '.join(snapshot.name for snapshot in snapshots)}."
     if earlier := [
-        each for each in entries_of_app(store, volume.meta.tenant, volume.app) if each.name == volume.meta.name
+        entry for entry in entries_of_app(store, volume.meta.tenant, volume.app) if entry.name == volume.meta.name
     ]:
         listed = [
-            f"{each.id} ({each.terms.reason}, on {names.get(each.volume.node_id, 'a removed host')})"
-            for each in earlier
+            f"{entry.id} ({entry.terms.reason}, on {names.get(entry.volume.node_id, 'a removed host')})"
+            for entry in earlier
         ]
         yield f"The trash has other data of it: {names_text(listed, 'entries')}."
     if volume.HasField("failover"):

@@ -14,17 +14,19 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.app import join_bridge
 
-HOST, NONE, BRIDGE = "host", "none", "bridge"
+HOST = "host"
+NONE = "none"
+BRIDGE = "bridge"
 
 
 def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
     """Returns the app with each built-in network turned into its `network_mode`, and warnings; the same app if it
     names none. Raises Refused if a service combines `host` or `none` with other networks."""
-    named = {key: each.shared_name or key for key, each in app.networks.items() if each.external}
+    named = {key: network.shared_name or key for key, network in app.networks.items() if network.external}
     named = {key: name for key, name in named.items() if name in (HOST, NONE, BRIDGE)}
     if not named:
         return app, []
-    created = {external_name(each) for each in store.table(objects.Network) if each.meta.tenant == tenant}
+    created = {external_name(network) for network in store.table(objects.Network) if network.meta.tenant == tenant}
     warnings = [
         f"networks.{key} is the cluster's network named {name}, not Docker's; for that, write `network_mode: {name}`"
         for key, name in sorted(named.items())
@@ -59,5 +61,5 @@ def _use_host_network(name: str, spec: objects.ServiceSpec) -> list[str]:
     published = [port for port in spec.ports if port.published]
     for port in published:
         spec.ports.remove(port)
-    words = f"service {name}: ports has no effect in the host's network, which opens all ports of the service there"
-    return [words] if published else []
+    message = f"service {name}: ports has no effect in the host's network, which opens all ports of the service there"
+    return [message] if published else []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from daemon.node.errors import Kind, Refused, about
+from daemon.node.errors import Kind, Refused, refusals_at
 from daemon.state.export_permission import has_export, may_export
 from daemon.state.exports import EXPORTS_MAX
 from daemon.state.permissions import EXPORT, HostAccess, Requester
@@ -16,21 +16,27 @@ from raft.view import unfiltered
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken."""
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
-    ask, askers = HostAccess(EXPORT), (Requester.deploying(store, tenant, app.name, name) for name in names)
-    if lacking := [each for each in askers if not may_export(store, each)]:
-        problems = [f"  service {each.service} wants to {ask.words}" for each in lacking]
-        commands = [f"  {ask.command(each)}" for each in lacking]
+    access = HostAccess(EXPORT)
+    requesters = (Requester.deploying(store, tenant, app.name, name) for name in names)
+    if missing := [requester for requester in requesters if not may_export(store, requester)]:
+        problems = [f"  service {requester.service} wants to {access.description}" for requester in missing]
+        commands = [f"  {access.command(requester)}" for requester in missing]
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
     services = unfiltered(store).table(objects.Service)
-    count = len(names) + sum((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(has_export))
+    count = len(names) + sum(
+        (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(has_export)
+    )
     if names and count > EXPORTS_MAX:
         raise Refused(f"the cluster would have {count} exports; the limit is {EXPORTS_MAX}", Kind.EXHAUSTED)
-    for name in sorted(app.services) if count else ():
-        if _takes_gateway_port(app.services[name]):
-            with about(("services", name, "ports")):
-                raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
-    if names and any((each.meta.tenant, each.app) != (tenant, app.name) for each in services.where(_publishes)):
+    if count:
+        for name in sorted(app.services):
+            if _takes_gateway_port(app.services[name]):
+                with refusals_at(("services", name, "ports")):
+                    raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
+    if names and any(
+        (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes)
+    ):
         raise Refused(f"exports need port {GATEWAY_PORT}, but another app publishes it", Kind.CONFLICT)
 
 

@@ -32,7 +32,8 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
     being removed.
     """
     services = app.services.values()
-    networks, volumes = store.table(objects.Network), store.table(objects.Volume).where(is_named)
+    networks = store.table(objects.Network)
+    volumes = store.table(objects.Volume).where(is_named)
     asked_networks = {
         name: app.networks[name].shared_name or name
         for name in sorted({name for spec in services for name in spec.networks})
@@ -44,8 +45,8 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
         if name in app.volumes and app.volumes[name].external
     }
     _check_exist(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
-    found = {name: _found(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
-    held = {name: _found(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
+    found = {name: _find_part(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
+    held = {name: _find_part(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
     for name, volume in held.items():
         if volume.removing:
             why = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
@@ -67,9 +68,10 @@ def _settle_service(
 
 def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
     """Raises Refused, listing the missing networks and volumes and the commands that create them."""
-    problems, commands = [], []
+    problems = []
+    commands = []
     for what, kind, asked in kinds:
-        present, known = (_called(each.table(kind), tenant) for each in (store, caller_view(store)))
+        present, known = (_external_names(view.table(kind), tenant) for view in (store, caller_view(store)))
         missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
         if not missing:
             continue
@@ -77,8 +79,8 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
         there = f"there are {', '.join(known[:NAMES_SHOWN_MAX])}{more}" if known else f"there is no {what} yet"
         keys = ", ".join(f"{what}s.{name}" for name in missing)
         (first, *others) = missing.values()
-        lacking = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
-        problems.append(f"{keys} {lacking} ({there})")
+        complaint = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
+        problems.append(f"{keys} {complaint} ({there})")
         commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}")
     if problems:
         raise Refused(
@@ -89,20 +91,20 @@ def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mappi
         )
 
 
-def _called(parts: Iterable[Any], tenant: str) -> list[str]:
+def _external_names(parts: Iterable[Any], tenant: str) -> list[str]:
     return sorted(external_name(part) for part in parts if part.meta.tenant == tenant)
 
 
-def _found(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
+def _find_part(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
     """Returns the network or volume of this name. Raises Refused if there are several."""
-    meant = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
-    if len(meant) > 1:
-        owners = names_text(sorted(part.app for part in meant), "apps")
+    matching = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
+    if len(matching) > 1:
+        owners = names_text(sorted(part.app for part in matching), "apps")
         raise Refused(
             f"{what}s.{name}: {owners} have a {what} {wanted!r} each; give one of them a `name` of its own",
             Kind.CONFLICT,
         )
-    return meant[0]
+    return matching[0]
 
 
 def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, wanted: str) -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from daemon.node.errors import Kind, Refused
 from daemon.state.cluster_addresses import floating_refusal
 from daemon.state.network_grants import check_address_grants
-from daemon.state.permissions import ADDRESS, HostAccess, Requester, applies, is_strict, permissions_of, refused
+from daemon.state.permissions import ADDRESS, HostAccess, Requester, applies, denied_access, is_strict, permissions_of
 from daemon.state.tenants import isolated_tenant
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -24,7 +24,7 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
     wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
     if not wanted:
         return
-    of_cluster = {each.ip for each in unfiltered(store).table(ClusterAddress)}
+    of_cluster = {address.ip for address in unfiltered(store).table(ClusterAddress)}
     for text, name in wanted.items():
         if refusal := floating_refusal(store, text):
             raise Refused(f"service {name}: {refusal}")
@@ -37,18 +37,23 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Checks the permissions of new addresses only, so that no upgrade or new limit blocks a service's next deploy."""
-    problems, commands = [], []
+    problems = []
+    commands = []
     of_app = Requester.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
-        asker = replace(of_app, service=name)
-        limits = (each for each in permissions_of(store) if each.kind == ADDRESS and each.limit)
-        if not is_strict(store) and not asker.is_strict and not any(applies(each, asker, "") for each in limits):
+        requester = replace(of_app, service=name)
+        limits = (permission for permission in permissions_of(store) if permission.kind == ADDRESS and permission.limit)
+        if (
+            not is_strict(store)
+            and not requester.is_strict
+            and not any(applies(limit, requester, "") for limit in limits)
+        ):
             continue
         deployed = store.table(objects.Service).unique("name", (tenant, app.name, name))
-        for ask in _not_allowed(store, asker, app.services[name]):
-            if deployed is None or ask.value not in deployed.spec.floating_addresses:
-                problems.append(f"  service {name} wants to {ask.words}")
-                commands.append(f"  {ask.command(asker)}")
+        for access in _not_allowed(store, requester, app.services[name]):
+            if deployed is None or access.value not in deployed.spec.floating_addresses:
+                problems.append(f"  service {name} wants to {access.description}")
+                commands.append(f"  {access.command(requester)}")
     if problems:
         lines = ["this is not allowed yet:", *problems, "to allow this, run the following and deploy again:", *commands]
         raise Refused("\n".join(lines), Kind.DENIED)
@@ -56,20 +61,20 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each floating address that is accepted without a permission."""
-    asker = Requester(app.tenant or DEFAULT_TENANT, app.name, name)
-    for ask in _not_allowed(store, asker, app.services[name]):
+    requester = Requester(app.tenant or DEFAULT_TENANT, app.name, name)
+    for access in _not_allowed(store, requester, app.services[name]):
         yield (
-            f"it takes the floating address {ask.value} from any other machine that has it; "
-            f"if that is intended, run `{ask.command(asker)}`"
+            f"it takes the floating address {access.value} from any other machine that has it; "
+            f"if that is intended, run `{access.command(requester)}`"
         )
 
 
-def _not_allowed(store: Store, asker: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
+def _not_allowed(store: Store, requester: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
     """Returns the addresses that lack a permission. For an isolated tenant, its grant is the permission."""
     asked = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
-    if not asked or isolated_tenant(store, asker.tenant) is not None:
+    if not asked or isolated_tenant(store, requester.tenant) is not None:
         return []
-    return refused(asked, asker, "", None, permissions_of(store))
+    return denied_access(asked, requester, "", None, permissions_of(store))
 
 
 def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:

@@ -47,62 +47,68 @@ Specs = Mapping[str, objects.ServiceSpec]
 
 
 @dataclass(frozen=True)
-class Lacking:
+class MissingPermission:
     ask: HostAccess
     tolerated: bool  # the deployed service has it already, and the cluster is not strict
 
 
-def implied_lacking(store: Store, app: control.AppSpec, name: str) -> list[Lacking]:
+def missing_implied_permissions(store: Store, app: control.AppSpec, name: str) -> list[MissingPermission]:
     """Returns the implied permissions that are missing on any host that may run the service."""
     tenant = isolated_tenant(store, app.tenant)
     asked = implied_access(store, tenant, app.services[name], app.services)
     if not asked:
         return []
-    asker, permissions = Requester.deploying(store, app.tenant, app.name, name), permissions_of(store)
+    requester = Requester.deploying(store, app.tenant, app.name, name)
+    permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
-    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
-    for each in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
-        own, wanted = (
-            required_access(app.services[each].container),
-            constraints.parse_all(app.services[each].constraints),
-        )
+    nodes = [node for node in nodes if not host_refusal(node, requester.tenant)] or nodes
+    for service_name in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
+        own = required_access(app.services[service_name].container)
+        wanted = constraints.parse_all(app.services[service_name].constraints)
         nodes = [
             node
             for node in nodes
             if constraints.first_refusal(wanted, node) is None
-            and not denied_on_node(node, own, replace(asker, service=each), permissions)
+            and not denied_on_node(node, own, replace(requester, service=service_name), permissions)
         ] or nodes
-    lacking = {ask for node in nodes for ask in denied_on_node(node, asked, asker, permissions)}
-    deployed = deployed_specs(store, asker)
-    tolerant = name in deployed and not is_strict(store) and not asker.is_strict
+    missing = {access for node in nodes for access in denied_on_node(node, asked, requester, permissions)}
+    deployed = deployed_specs(store, requester)
+    tolerant = name in deployed and not is_strict(store) and not requester.is_strict
     had = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
-    return [Lacking(ask, ask in had) for ask in asked if ask in lacking]
+    return [MissingPermission(access, access in had) for access in asked if access in missing]
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each missing permission that is tolerated because the service is already deployed."""
-    for each in implied_lacking(store, app, name):
-        asker = Requester.deploying(store, app.tenant, app.name, name)
-        yield f"it wants to {each.ask.words}; a new service would need `{each.ask.command(asker)}`"
+    for missing in missing_implied_permissions(store, app, name):
+        requester = Requester.deploying(store, app.tenant, app.name, name)
+        yield f"it wants to {missing.ask.description}; a new service would need `{missing.ask.command(requester)}`"
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
     """Raises Refused (DENIED) unless a debug container may join the task's namespaces and trace its processes."""
-    asker, container = Requester.of(task), spec_of(task).container
-    deployed = deployed_specs(store, asker)
-    asked = [*_reachable(container), *_joined(container, deployed)] if is_strict(store) or asker.is_strict else []
+    requester = Requester.of(task)
+    container = spec_of(task).container
+    deployed = deployed_specs(store, requester)
+    asked = (
+        [*_reachable(container), *_access_by_joining(container, deployed)]
+        if is_strict(store) or requester.is_strict
+        else []
+    )
     owner = deployed.get(container.sharing.processes, spec_of(task)).container
     if owner.host_processes and not container.privileged:
         asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
-    if lacking := denied_on_node(node, asked, asker, permissions_of(store)):
-        words = " or ".join(f"{ask.words} (`{ask.command(asker)}`)" for ask in dict.fromkeys(lacking))
-        raise Refused(f"the task's host does not let a container for debugging {words}", Kind.DENIED)
+    if missing := denied_on_node(node, asked, requester, permissions_of(store)):
+        needed = " or ".join(
+            f"{access.description} (`{access.command(requester)}`)" for access in dict.fromkeys(missing)
+        )
+        raise Refused(f"the task's host does not let a container for debugging {needed}", Kind.DENIED)
 
 
-def deployed_specs(store: Store, asker: Requester) -> Specs:
-    services = store.table(objects.Service).by("app", (asker.tenant, asker.app))
-    return {each.meta.name: each.spec for each in services if not each.removing}
+def deployed_specs(store: Store, requester: Requester) -> Specs:
+    services = store.table(objects.Service).by("app", (requester.tenant, requester.app))
+    return {service.meta.name: service.spec for service in services if not service.removing}
 
 
 def implied_access(
@@ -110,19 +116,21 @@ def implied_access(
 ) -> list[HostAccess]:
     """Returns the distinct implied permissions, without the explicit ones. `tenant` is None unless it is isolated."""
     container = spec.container
-    found = [*_joined(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
+    found = [*_access_by_joining(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
     receiver = log_receivers.receiver_of(container.logging)
     if receiver is not None and (address := address_in(receiver.host)) is not None:
-        owned = (each for node in store.table(objects.Node) for each in (node.address, *node.description.addresses))
+        owned = (
+            address for node in store.table(objects.Node) for address in (node.address, *node.description.addresses)
+        )
         # The host dials the receiver, and it reaches the tasks of all tenants.
         pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
         if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):
             found.append(HostAccess(LOG_RECEIVER, str(receiver)))
     named = required_access(container) if found else ()
-    return [ask for ask in dict.fromkeys(found) if ask not in named]
+    return [access for access in dict.fromkeys(found) if access not in named]
 
 
-def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
+def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
     """Yields the access gained by joining other services. Sharing processes gives everything: /proc/PID/root leads
     to the owner's mounts, and ptrace(2) to the rest."""
     for owner, kind in (
@@ -130,14 +138,15 @@ def _joined(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAcc
         (container.sharing.ipc, HOST_IPC),
         (container.network_of, HOST_NETWORK),
     ):
-        for ask in _reachable(others[owner].container) if owner in others else ():
-            if kind in (None, ask.kind):
-                yield replace(ask, why=f"by joining {owner}")
+        if owner in others:
+            for access in _reachable(others[owner].container):
+                if kind in (None, access.kind):
+                    yield replace(access, why=f"by joining {owner}")
 
 
 def _reachable(container: objects.ContainerSpec) -> list[HostAccess]:
     """Returns the access usable from inside the container. That excludes the log receiver, which the daemon dials."""
-    return [ask for ask in required_access(container) if ask.kind != LOG_RECEIVER]
+    return [access for access in required_access(container) if access.kind != LOG_RECEIVER]
 
 
 def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> Iterator[HostAccess]:
@@ -159,7 +168,8 @@ def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> It
     yield from beyond("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", why)
     if tenant is None:
         return
-    shares, resources = spec.container.shares, spec.resources
+    shares = spec.container.shares
+    resources = spec.resources
     fair = SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000  # what it has without cpu_shares
     yield from beyond("cpu_shares", shares.cpu_shares, fair, "SYS_NICE", f"for cpu_shares above {fair}")
     if memory_bytes := resources.memory_limit_bytes:

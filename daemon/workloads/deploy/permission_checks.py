@@ -25,7 +25,7 @@ from daemon.state.permissions import (
 )
 from daemon.state.tenants import Strictness, host_refusal
 from daemon.workloads.deploy.docker_socket import socket_advice
-from daemon.workloads.deploy.implied_permissions import implied_lacking
+from daemon.workloads.deploy.implied_permissions import missing_implied_permissions
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import UNCONFINED
@@ -44,7 +44,7 @@ def check_earlier_versions(store: Store, app: control.AppSpec, running: Mapping[
 
     def needs_more(name: str) -> bool:
         has = required_access(running[name].spec.container) if name in running else ()
-        return any(each not in has for each in required_access(app.services[name].container))
+        return any(access not in has for access in required_access(app.services[name].container))
 
     check_permissions(store, app, list(filter(needs_more, app.services)), "roll back")
 
@@ -59,28 +59,31 @@ def check_permissions(
     allowing: list[tuple[HostAccess, Requester, str]] = []
     of_app = Requester.deploying(store, app.tenant, app.name, "")
     for name in sorted(app.services if names is None else names):
-        spec, asker = app.services[name], replace(of_app, service=name)
-        node, lacking = _best(nodes, spec, asker, permissions)
-        for ask in lacking:
-            missing.append(f"service {name} wants to {ask.words}")
-            allowing.append((ask, asker, node if ask.kind in PATHS and len(nodes) > 1 else ""))
-        for each in implied_lacking(store, app, name):
-            if not each.tolerated:
-                missing.append(f"service {name} wants to {each.ask.words}")
-                allowing.append((each.ask, asker, ""))
+        spec = app.services[name]
+        requester = replace(of_app, service=name)
+        node, lacking = _closest_host(nodes, spec, requester, permissions)
+        for access in lacking:
+            missing.append(f"service {name} wants to {access.description}")
+            allowing.append((access, requester, node if access.kind in PATHS and len(nodes) > 1 else ""))
+        for missing_permission in missing_implied_permissions(store, app, name):
+            if not missing_permission.tolerated:
+                missing.append(f"service {name} wants to {missing_permission.ask.description}")
+                allowing.append((missing_permission.ask, requester, ""))
     if not missing:
         return
     commands = [
-        ask.command(asker, node)
-        for ask, asker, node in allowing
-        if not any(covers(other, ask) and other != ask and place == node for other, _, place in allowing)
+        host_access.command(asker, node)
+        for host_access, asker, node in allowing
+        if not any(
+            covers(other, host_access) and other != host_access and place == node for other, _, place in allowing
+        )
     ]
-    lines = ["no host allows this yet:", *(f"  {each}" for each in missing[:SHOWN_MAX])]
+    lines = ["no host allows this yet:", *(f"  {line}" for line in missing[:SHOWN_MAX])]
     if len(missing) > SHOWN_MAX:
         lines.append(f"  and {len(missing) - SHOWN_MAX} more")
     lines += [
         f"to allow this, run the following and {command} again:",
-        *(f"  {each}" for each in list(dict.fromkeys(commands))[:SHOWN_MAX]),
+        *(f"  {line}" for line in list(dict.fromkeys(commands))[:SHOWN_MAX]),
     ]
     raise Refused("\n".join(lines), Kind.DENIED)
 
@@ -99,10 +102,10 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
     return settled
 
 
-def _best(
+def _closest_host(
     nodes: Sequence[objects.Node],
     spec: objects.ServiceSpec,
-    asker: Requester,
+    requester: Requester,
     permissions: Sequence[objects.Permission],
 ) -> tuple[str, list[HostAccess]]:
     """Returns the name of the host that lacks the fewest of the service's permissions, and those it lacks."""
@@ -110,26 +113,33 @@ def _best(
     if not asked or not nodes:
         return "", []
     wanted = constraints.parse_all(spec.constraints)
-    nodes = [node for node in nodes if not host_refusal(node, asker.tenant)] or nodes
+    nodes = [node for node in nodes if not host_refusal(node, requester.tenant)] or nodes
     possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
     found = []
     for node in possible:
-        lacking = denied_on_node(node, asked, asker, permissions)
-        if not lacking:
+        missing = denied_on_node(node, asked, requester, permissions)
+        if not missing:
             return "", []
-        found.append((node.meta.name, lacking))
-    return min(found, key=lambda one: (len(one[1]), one[0]))
+        found.append((node.meta.name, missing))
+    return min(found, key=lambda item: (len(item[1]), item[0]))
 
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each kind of host access that is granted only because no operator has limited it."""
-    asked = [ask for ask in required_access(app.services[name].container) if ask.kind in LIMITED]
-    if not asked or (asker := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
+    asked = [access for access in required_access(app.services[name].container) if access.kind in LIMITED]
+    if not asked or (requester := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
         return
-    decided = {each.kind for each in permissions_of(store) if applies(each, asker, each.node_id)}
-    for ask in asked:
-        if ask.kind not in decided and (ask.kind != CAPABILITY or ask.value in HOST_CAPABILITIES):
-            yield f"it may {ask.words}, as may every service until `fairway allow limit {KIND_NAMES[ask.kind]}`"
+    decided = {
+        permission.kind for permission in permissions_of(store) if applies(permission, requester, permission.node_id)
+    }
+    for host_access in asked:
+        if host_access.kind not in decided and (
+            host_access.kind != CAPABILITY or host_access.value in HOST_CAPABILITIES
+        ):
+            yield (
+                f"it may {host_access.description}, "
+                f"as may every service until `fairway allow limit {KIND_NAMES[host_access.kind]}`"
+            )
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:

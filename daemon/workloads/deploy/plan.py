@@ -30,7 +30,7 @@ from daemon.workloads.deploy.foreign_names import foreign_name_warnings
 from daemon.workloads.deploy.images import NO_PINS, FindImage, Pins, check_origins, image_finder, note_images
 from daemon.workloads.deploy.losses import losses_of
 from daemon.workloads.deploy.networks import new_meta, plan_networks
-from daemon.workloads.deploy.origin import remembered, same_project
+from daemon.workloads.deploy.origin import merge_origins, same_project
 from daemon.workloads.deploy.permission_checks import check_permissions, settle_confinement
 from daemon.workloads.deploy.port_choice import chosen_ports, resolve_port_ranges
 from daemon.workloads.deploy.services import ServiceChanges
@@ -51,7 +51,7 @@ from spec.http.files import all_files
 from spec.problems import Diagnostics, KeyPath
 from spec.selection import part_of
 from spec.volumes.options import settle_volume_options
-from spec.volumes.storage import settled, volume_and_slots
+from spec.volumes.storage import volume_and_slots, with_explicit_file_system
 
 Change = control.ServiceChange
 
@@ -84,13 +84,15 @@ def plan_deploy(
     """
     store = draft.store
     asked, of_networks = resolve_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
-    written, app = app, resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
+    written = app
+    app = resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
     if not checked or app is not written:
         check_app(app)
     whole = app = settle_volume_options(app, KeyPath(Diagnostics()))
     if only:
         _check_part(draft, app, only)
-        asked, app = part_of(asked, only), part_of(app, only)
+        asked = part_of(asked, only)
+        app = part_of(app, only)
     app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)
@@ -140,7 +142,7 @@ def _check_part(draft: Draft, app: control.AppSpec, only: Collection[str]) -> No
     if unknown := set(only).difference(app.services):
         raise Refused(f"app {app.name} has no service {min(unknown)[:64]!r}", Kind.NOT_FOUND)
     stored = draft.store.table(objects.Service).by("app", (app.tenant or DEFAULT_TENANT, app.name))
-    if len({*app.services, *(each.meta.name for each in stored)}) > SERVICES_MAX:
+    if len({*app.services, *(existing.meta.name for existing in stored)}) > SERVICES_MAX:
         raise Refused(
             f"app {app.name} may get more than {SERVICES_MAX} services; deploy the whole file", Kind.EXHAUSTED
         )
@@ -162,7 +164,7 @@ def _has_outside_data(app: control.AppSpec) -> bool:
     mounts = (mount for spec in app.services.values() for mount in spec.container.mounts if not mount.read_only)
     on_hosts = any(mount.kind in (objects.Mount.KIND_BIND, objects.Mount.KIND_REMOTE) for mount in mounts)
     volumes = app.volumes.values()
-    return on_hosts or any(each.external or each.driver_options or each.HasField("backup") for each in volumes)
+    return on_hosts or any(volume.external or volume.driver_options or volume.HasField("backup") for volume in volumes)
 
 
 @dataclass
@@ -187,16 +189,19 @@ class _Deploy:
     def _resolve_references(self) -> None:
         """Resolves external links, networks and volumes, shared networks and init images, in a copy of the app."""
         if any(link.external for spec in self.app.services.values() for link in spec.links):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
             resolve_external_links(self.store, self.tenant, self.app)
         if any(spec.container.network_of or spec.container.network_shared for spec in self.whole.services.values()):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
             settle_network_sharing(self.app, self.whole)
         init = [name for name in sorted(self.app.services) if self.app.services[name].container.init_tasks]
         if init or names_external(self.app):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
         if names_external(self.app):
             resolve_external(self.store, self.tenant, self.app)
@@ -208,7 +213,8 @@ class _Deploy:
     def _resolve_files(self) -> None:
         """Resolves the versions of secrets and configs, in a copy of the app."""
         if any(all_files(spec) for spec in self.app.services.values()):
-            asked, self.app = self.app, control.AppSpec()
+            asked = self.app
+            self.app = control.AppSpec()
             self.app.CopyFrom(asked)
             settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.whole))
             for name in sorted(self.app.services):
@@ -235,22 +241,23 @@ class _Deploy:
 
     def _settle_origin(self, given: objects.Origin) -> None:
         services = self.store.table(objects.Service).by("app", self.key)
-        running = {each.meta.name: each.spec for each in services if is_released(each)}
+        running = {service.meta.name: service.spec for service in services if is_released(service)}
         known = self.stored_app.origin
         self.other_project = not same_project(known, given, running, self.whole.services)
-        self.stored_app.origin.CopyFrom(given if self.other_project else remembered(known, given))
+        self.stored_app.origin.CopyFrom(given if self.other_project else merge_origins(known, given))
 
     def flag_other_project(self) -> None:
         """Flags the reply if a different project changes or removes services. Only adding some is harmless."""
         harmless = (Change.UNCHANGED, Change.CREATE)
         self.reply.other_project = self.other_project and any(
-            each.action not in harmless for each in self.reply.changes
+            change.action not in harmless for change in self.reply.changes
         )
 
     def volumes(self) -> None:
         if not self.app.volumes:
             return
-        table, draft = self.store.table(objects.Volume), self.draft
+        table = self.store.table(objects.Volume)
+        draft = self.draft
         for name in sorted(self.app.volumes):
             spec = self.app.volumes[name]
             if spec.external:
@@ -264,7 +271,7 @@ class _Deploy:
                         meta=new_meta(draft, self.tenant, name, spec.labels),
                         app=self.app.name,
                         driver_options=spec.driver_options,
-                        storage=settled(spec.storage) if spec.HasField("storage") else None,
+                        storage=with_explicit_file_system(spec.storage) if spec.HasField("storage") else None,
                         shared_name=spec.shared_name,
                         seeded=spec.seeded,
                         backup=policy_of(spec),
@@ -281,7 +288,8 @@ class _Deploy:
             if before.driver_options != spec.driver_options:
                 self.reply.warnings.append(f"volume {name} exists already and keeps the options that it has")
             volume = draft.edit(before)
-            volume.shared_name, volume.seeded = spec.shared_name, before.seeded or spec.seeded
+            volume.shared_name = spec.shared_name
+            volume.seeded = before.seeded or spec.seeded
             if spec.HasField("storage") or before.HasField("storage"):
                 self._change_storage(draft, before)
             change_policy(draft, before, self.app, self.reply)

@@ -24,8 +24,9 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
     known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
     own = {service.meta.id for service in known.values()}
     taken: dict[tuple[str, int], list[HostPort]] = {}
-    nodes, grants = list(store.table(objects.Node)), PortGrants(store, tenant)
-    for held in (*_fixed_ports(settled), *_taken(store, own)):
+    nodes = list(store.table(objects.Node))
+    grants = PortGrants(store, tenant)
+    for held in (*_fixed_ports(settled), *_taken_ports(store, own)):
         taken.setdefault(held[:2], []).append(held)
     # What services have already comes first, so that no other one is given it.
     for again in (True, False):
@@ -34,7 +35,7 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
             for port in settled.services[name].ports:
                 if port.published_last:
                     choices = grants.choices(port)
-                    had = [each.published for each in before if _is_like(each, port, choices)]
+                    had = [existing.published for existing in before if _is_like(existing, port, choices)]
                     _settle(port, grants.allowed(port.protocol, [had] if again else choices), taken, nodes, again)
     for name in sorted(settled.services):
         for port in settled.services[name].ports:
@@ -82,7 +83,7 @@ def _settle(
 
 def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[range]) -> bool:
     same = (before.protocol, before.target, before.host_ip) == (port.protocol, port.target, port.host_ip)
-    return same and any(before.published in each for each in choices)
+    return same and any(before.published in choice for choice in choices)
 
 
 def _fixed_ports(app: control.AppSpec) -> Iterator[HostPort]:
@@ -91,7 +92,7 @@ def _fixed_ports(app: control.AppSpec) -> Iterator[HostPort]:
         yield from (host_port(port) for port in spec.ports if port.published and not port.published_last)
 
 
-def _taken(store: Store, own: set[str]) -> Iterator[HostPort]:
+def _taken_ports(store: Store, own: set[str]) -> Iterator[HostPort]:
     """Yields the ports that services of other apps hold."""
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
         if lease.holder_id not in own:

@@ -64,13 +64,13 @@ class ServiceChanges:
     def plan(self) -> None:
         self.draft.require_feature_level(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         stored = self.store.table(objects.Service).by("app", key_of(self.stored_app))
-        stored = [each for each in stored if not self.keeps_others or each.meta.name in self.app.services]
+        stored = [service for service in stored if not self.keeps_others or service.meta.name in self.app.services]
         known = {service.meta.name: service for service in stored}
         removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
         for name in dependencies_first(self.app.services):
             if name in known:
-                self._update(self._opened(known[name]))
+                self._update(self._unseal_spec(known[name]))
             else:
                 self._create(name)
         self.reply.changes.sort(key=lambda change: change.service)
@@ -112,7 +112,7 @@ class ServiceChanges:
     def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
         start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
 
-    def _opened(self, service: objects.Service) -> objects.Service:
+    def _unseal_spec(self, service: objects.Service) -> objects.Service:
         """Opens the spec. The revisions stay sealed unless a rotation is under way: a rollback compares them with the
         spec by their sealed bytes, so all must be under one key."""
         if self.cipher.has_several_keys:
@@ -122,10 +122,8 @@ class ServiceChanges:
         return service
 
     def _create(self, name: str) -> None:
-        meta, spec = (
-            new_meta(self.draft, self.stored_app.meta.tenant, name, self._labels(name)),
-            self.app.services[name],
-        )
+        meta = new_meta(self.draft, self.stored_app.meta.tenant, name, self._labels(name))
+        spec = self.app.services[name]
         service = objects.Service(meta=meta, app=self.app.name, spec=spec, generation=1)
         service.deployed, service.skipped = self.stored_app.generation, self.is_skipped(name)
         service.image_digest = self.digest(name, None)

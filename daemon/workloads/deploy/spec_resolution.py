@@ -40,12 +40,12 @@ def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
 
 def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
     """Yields the message and name of each field in SETTLED_FIELDS that is set."""
-    yield from ((each, "sealed_environment") for each in holders_in(app) if each.sealed_environment)
+    yield from ((holder, "sealed_environment") for holder in holders_in(app) if holder.sealed_environment)
     for *steps, name in (path.split(".") for path in LEADER_FIELDS):
         messages: list[Message] = list(app.services.values())
         for step in steps:
             values = (getattr(message, step) for message in messages)
-            messages = [each for value in values for each in ([value] if isinstance(value, Message) else value)]
+            messages = [item for value in values for item in ([value] if isinstance(value, Message) else value)]
         yield from ((message, name) for message in messages if getattr(message, name))
 
 
@@ -77,7 +77,8 @@ def resolved_app(store: Store, app: control.AppSpec, tenant: str) -> control.App
 def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
     """Applies the tenant's default limits, raised to the service's reservation so that the spec stays valid."""
     tenant = store.table(objects.Tenant).unique("name", name) or objects.Tenant()
-    cpu, memory = tenant.cpu_limit_default_millis, tenant.memory_limit_default_bytes
+    cpu = tenant.cpu_limit_default_millis
+    memory = tenant.memory_limit_default_bytes
     processes = tenant.processes_max if tenant.processes_max < PROCESSES_DEFAULT else 0
     if not (cpu or memory or processes):
         return app
@@ -96,7 +97,8 @@ def resolve_external_links(store: Store, tenant: str, app: control.AppSpec) -> N
     for name in sorted(app.services):
         for link in app.services[name].links:
             if link.external:
-                link.service, link.external = _linked_service(store, tenant, name, link.service), False
+                link.service = _linked_service(store, tenant, name, link.service)
+                link.external = False
 
 
 def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:

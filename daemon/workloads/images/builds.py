@@ -36,7 +36,8 @@ def importer_for(store: Store, importer: Importer, name: str, build: objects.Ima
     """Returns the importer with the scopes for an image of this name. Raises Refused."""
     if build is None:
         return importer
-    store, scope = unfiltered(store), importer.scopes[0]
+    store = unfiltered(store)
+    scope = importer.scopes[0]
     app = store.table(objects.App).unique("name", (importer.tenant, build.app))
     is_preview = build.for_preview or (app is not None and bool(app.lifetime_ms))
     if not is_preview and (not build.by_deploy or (not scope.app and _may_take(store, scope, name, build.app))):
@@ -49,6 +50,6 @@ def _may_take(store: Store, scope: ImageScope, name: str, app: str) -> bool:
     if shared is None:
         return True
     if shared.build.by_deploy:
-        return shared.build.app == app or all(each.meta.name != shared.build.app for each in store.table(objects.App))
+        return shared.build.app == app or all(other.meta.name != shared.build.app for other in store.table(objects.App))
     users = {user.partition("/")[0] for user in users_of(store, shared)}
     return app in users or shared.build.app == app or not (users or shared.build.app)

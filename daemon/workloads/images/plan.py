@@ -40,7 +40,7 @@ VOLUME_CHARACTERS_MAX = 4096  # of all paths that an image declares as volumes; 
 
 
 @dataclass(frozen=True)
-class Arrived:
+class NewImage:
     """Describes an image that the leader has just loaded or pulled."""
 
     image: LoadedImage
@@ -50,14 +50,14 @@ class Arrived:
 
 
 def plan_arrival(
-    draft: Draft, importer: Importer, arrived: Iterable[Arrived], node_id: str, *, replace_apps: bool = True
+    draft: Draft, importer: Importer, arrived: Iterable[NewImage], node_id: str, *, replace_apps: bool = True
 ) -> list[objects.Image]:
     """Stores the images in each of the importer's scopes, and returns those of the first. `replace_apps`: an image for
     the whole tenant takes the place of those that apps have of this name. Raises Refused."""
-    naming = _Naming(draft, importer, replace_apps)
+    naming = _ImageNamer(draft, importer, replace_apps)
     stored = []
-    for each in {each.image.name: each for each in arrived}.values():
-        image = each.image
+    for new_image in {new_image.image.name: new_image for new_image in arrived}.values():
+        image = new_image.image
         content = objects.Image(
             meta=objects.Meta(name=image.name),
             manifest_digest=image.manifest_digest,
@@ -66,9 +66,9 @@ def plan_arrival(
             operating_system=image.operating_system,
             size_bytes=image.size_bytes,
             node_ids=[node_id],
-            index_digest=each.index_digest if each.index_digest != image.manifest_digest else "",
-            pulled_unix_ms=each.pulled_unix_ms,
-            build=each.build,
+            index_digest=new_image.index_digest if new_image.index_digest != image.manifest_digest else "",
+            pulled_unix_ms=new_image.pulled_unix_ms,
+            build=new_image.build,
             runs_nginx=image.runs_nginx,
         )
         if sum(map(len, image.volumes)) <= VOLUME_CHARACTERS_MAX:
@@ -86,18 +86,19 @@ def plan_name(draft: Draft, importer: Importer, image: objects.Image, name: str)
 
 def plan_names(draft: Draft, importer: Importer, images: Mapping[str, objects.Image]) -> dict[str, objects.Image]:
     """Gives each image its name, and returns them as they are stored. Raises Refused."""
-    naming = _Naming(draft, importer, replace_apps=True)
+    naming = _ImageNamer(draft, importer, replace_apps=True)
     named = {name: naming.give(name, image) for name, image in images.items()}
     naming.finish()
     return named
 
 
-class _Naming:
+class _ImageNamer:
     """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, a revision,
     a release or a task is made of it."""
 
     def __init__(self, draft: Draft, importer: Importer, replace_apps: bool) -> None:
-        self._draft, self._store = draft, draft.store
+        self._draft = draft
+        self._store = draft.store
         self._importer = importer
         self._replace_apps = replace_apps
         self._given: set[tuple[ImageScope, str]] = set()  # with the manifest digest
@@ -105,7 +106,8 @@ class _Naming:
         self._created = 0
 
     def give(self, name: str, content: objects.Image) -> objects.Image:
-        importer, scopes = self._importer, self._importer.scopes
+        importer = self._importer
+        scopes = self._importer.scopes
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
             self._draft.require_feature_level(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
@@ -127,7 +129,7 @@ class _Naming:
                 self._put(scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False)
         if self._importer.untrusted and self._created:
             owner = self._importer.owner
-            if self._created + sum(tenant_of(each) == owner for each in self._store.table(objects.Image)) > NAMES_MAX:
+            if self._created + sum(tenant_of(image) == owner for image in self._store.table(objects.Image)) > NAMES_MAX:
                 raise Refused(
                     f"a tenant can have {NAMES_MAX} image names; remove some with `fairway image prune`", Kind.EXHAUSTED
                 )
@@ -135,7 +137,8 @@ class _Naming:
     def _put(self, scope: ImageScope, name: str, content: objects.Image, *, displace: bool = True) -> objects.Image:
         known = image_named(self._store, scope, name)
         after = deepcopy(content)
-        after.app, after.unused_since_unix_ms = scope.app, 0
+        after.app = scope.app
+        after.unused_since_unix_ms = 0
         self._given.add((scope, content.manifest_digest))
         if scope != SHARED:
             after.origin = origin_of(content)
@@ -195,7 +198,7 @@ def users_of(store: Store, image: objects.Image) -> list[str]:
     )
 
 
-def matching(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
+def matching_images(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
     """Returns the images that match a name, a digest or a digest prefix. Raises Refused if there is none."""
     try:
         name = normalise_reference(text)
@@ -224,7 +227,7 @@ def one_matching(among: Iterable[objects.Image], text: str, app: str = "") -> ob
         is_private_build = bool(image.app) and image.build.by_deploy
         return bool(app) and image.app == app, not is_private_build, bool(image.app), image.meta.updated_unix_ms
 
-    images = matching(among, text)
+    images = matching_images(among, text)
     if len({(tenant_of(image), image.meta.name) for image in images}) == 1:
         return max(images, key=rank)
     if len({image.manifest_digest for image in images}) == 1:
@@ -248,8 +251,8 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
     """Tags an image and returns it under the new name. Raises Refused."""
     images = caller_view(draft.store).table(objects.Image)
     image = deepcopy(one_matching(images, request.image, importer.scopes[0].app))
-    shared = {each.manifest_digest for each in matching(images, request.image) if not each.app}
-    if image.app not in {"", *(each.app for each in importer.scopes)} and shared - {image.manifest_digest}:
+    shared = {image.manifest_digest for image in matching_images(images, request.image) if not image.app}
+    if image.app not in {"", *(scope.app for scope in importer.scopes)} and shared - {image.manifest_digest}:
         raise Refused(
             f"{request.image!r} is {min(shared)} for the tenant, and {image.manifest_digest} for app {image.app}: "
             "name one by its digest",
@@ -274,7 +277,7 @@ def valid_reference(text: str) -> str:
 def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:
     """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
-    found = matching(caller_view(store).table(objects.Image), request.image)
+    found = matching_images(caller_view(store).table(objects.Image), request.image)
     removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
     going = {image.meta.id for image in removed}
     for image in removed:

@@ -32,13 +32,14 @@ if TYPE_CHECKING:
 
 CHECKS_AT_ONCE_MAX = 4  # of one tenant
 CHECK_S_MAX = 120.0  # of one image
-AGAIN_S, AGAIN_AFTER_FAILURE_S = 86_400.0, 3_600.0  # for the alert
+AGAIN_S = 86_400.0  # for the alert
+AGAIN_AFTER_FAILURE_S = 3_600.0
 POLL_INTERVAL_S = 600.0
 
 T = TypeVar("T")
 
 
-class _Running(NamedTuple):
+class _RunningImage(NamedTuple):
     tenant: str
     image: str
     digest: str
@@ -46,10 +47,12 @@ class _Running(NamedTuple):
     pulled: bool
 
 
-def _running(store: Store, service: objects.Service) -> _Running:
+def _running_image(store: Store, service: objects.Service) -> _RunningImage:
     stored = image_of_digest(store, scopes_for(store, service), service.image_digest) or objects.Image()
     name = service.spec.container.image
-    return _Running(tenant_of(service), name, service.image_digest, stored.index_digest, bool(stored.pulled_unix_ms))
+    return _RunningImage(
+        tenant_of(service), name, service.image_digest, stored.index_digest, bool(stored.pulled_unix_ms)
+    )
 
 
 def _wants_alert(service: objects.Service) -> bool:
@@ -60,9 +63,10 @@ class ImageUpdates:
     """Checks images on the leader. `of_services` holds the last result of each service that wants the alert, by id."""
 
     def __init__(self, voter: VoterContext, pulls: ImagePulls) -> None:
-        self._voter, self._pulls = voter, pulls
+        self._voter = voter
+        self._pulls = pulls
         self._limiters: dict[str, trio.CapacityLimiter] = {}
-        self._checked: dict[_Running, tuple[ImageUpdate, float]] = {}  # with the time of the next check
+        self._checked: dict[_RunningImage, tuple[ImageUpdate, float]] = {}  # with the time of the next check
         self.of_services: dict[str, ImageUpdate] = {}
 
     def loop(self) -> Loop:
@@ -70,36 +74,45 @@ class ImageUpdates:
 
     async def check(self, services: Iterable[objects.Service], untrusted: bool) -> list[ImageUpdate]:
         """Returns one result for each image. `untrusted` means that the caller is not an admin."""
-        users: dict[_Running, list[str]] = {}
+        users: dict[_RunningImage, list[str]] = {}
         for service in services:
-            users.setdefault(_running(self._voter.store, service), []).append(f"{service.app}/{service.meta.name}")
+            users.setdefault(_running_image(self._voter.store, service), []).append(
+                f"{service.app}/{service.meta.name}"
+            )
         found = await self._check_all(users, untrusted)
         for running, names in users.items():
             found[running].services.extend(sorted(names))
-        return [found[each] for each in sorted(found)]
+        return [found[key] for key in sorted(found)]
 
     async def _work(self) -> None:
-        store, now_s = self._voter.store, trio.current_time()
-        wanted = {each.meta.id: _running(store, each) for each in store.table(objects.Service).where(_wants_alert)}
+        store = self._voter.store
+        now_s = trio.current_time()
+        wanted = {
+            service.meta.id: _running_image(store, service)
+            for service in store.table(objects.Service).where(_wants_alert)
+        }
         images = set(wanted.values())
-        self._checked = {each: last for each, last in self._checked.items() if each in images and last[1] > now_s}
-        for each, update in (await self._check_all(images - self._checked.keys(), False)).items():
-            self._checked[each] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
-        self.of_services = {service_id: self._checked[each][0] for service_id, each in wanted.items()}
+        self._checked = {key: last for key, last in self._checked.items() if key in images and last[1] > now_s}
+        for key, update in (await self._check_all(images - self._checked.keys(), False)).items():
+            self._checked[key] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
+        self.of_services = {service_id: self._checked[key][0] for service_id, key in wanted.items()}
 
-    async def _check_all(self, images: Iterable[_Running], untrusted: bool) -> dict[_Running, ImageUpdate]:
-        found = {each: ImageUpdate(image=each.image, tenant=each.tenant, running_digest=each.digest) for each in images}
+    async def _check_all(self, images: Iterable[_RunningImage], untrusted: bool) -> dict[_RunningImage, ImageUpdate]:
+        found = {
+            image: ImageUpdate(image=image.image, tenant=image.tenant, running_digest=image.digest) for image in images
+        }
         async with trio.open_nursery() as nursery:
             for running, update in found.items():
                 nursery.start_soon(self._check, running, untrusted, update)
         return found
 
-    async def _check(self, running: _Running, untrusted: bool, update: ImageUpdate) -> None:
+    async def _check(self, running: _RunningImage, untrusted: bool, update: ImageUpdate) -> None:
         tagged, at, _ = running.image.partition("@")
         if not running.pulled or (at and ":" not in tagged.rpartition("/")[2]):
             update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
             return
-        store, tenant = self._voter.store, running.tenant
+        store = self._voter.store
+        tenant = running.tenant
         importer = Importer(tenant, (tenant_scope(store, tenant),), untrusted or tenant in Strictness(store))
         update.state = ImageUpdate.STATE_UNKNOWN
         async with self._limiters.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
@@ -109,7 +122,7 @@ class ImageUpdates:
                     parts = parse_name(tagged)
                     sources = self._pulls.sources(importer, parts)[::-1]  # a mirror may lag behind
                     async with self._pulls.puller(importer) as puller:
-                        await _ask(puller, sources, parts.reference, running, update)
+                        await _query_registry(puller, sources, parts.reference, running, update)
                 except (RuntimeFailure, Refused) as error:
                     update.problem = str(error)
                 except Exception as error:  # it must not end the checks of other images
@@ -119,7 +132,9 @@ class ImageUpdates:
                 update.problem = f"the registry did not answer within {CHECK_S_MAX:g} s"
 
 
-async def _ask(puller: Puller, sources: Sequence[Source], tag: str, running: _Running, update: ImageUpdate) -> None:
+async def _query_registry(
+    puller: Puller, sources: Sequence[Source], tag: str, running: _RunningImage, update: ImageUpdate
+) -> None:
     async def digest_at(source: Source) -> str:
         if (now := await puller.digest_now(source, tag)) and now in (running.digest, running.index_digest):
             return running.digest
@@ -130,7 +145,8 @@ async def _ask(puller: Puller, sources: Sequence[Source], tag: str, running: _Ru
     if digest == running.digest:
         update.state = ImageUpdate.STATE_CURRENT
     else:
-        update.state, update.new_digest = ImageUpdate.STATE_NEW_DIGEST, digest
+        update.state = ImageUpdate.STATE_NEW_DIGEST
+        update.new_digest = digest
     if any(map(str.isdigit, tag)):
         tags = await _first(sources, puller.tags)
         update.newer_tag, update.newer_major_tag = await trio.to_thread.run_sync(newer_tags, tag, tags)

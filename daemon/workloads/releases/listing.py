@@ -26,7 +26,7 @@ def list_releases(store: Store, app: objects.App) -> ListReleasesReply:
         return reply
     reply.previous = (previous_release(releases) or Release()).number
     for name, service in sorted(with_retiring(store, app).items()):
-        reply.services.add(service=name, numbers=_running(store, releases, service))
+        reply.services.add(service=name, numbers=_running_releases(store, releases, service))
     return reply
 
 
@@ -59,12 +59,12 @@ def _summary(release: Release) -> Release:
     return short
 
 
-def _running(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
+def _running_releases(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
     """Returns the releases of the service's tasks that have a host, or that of its next task if there is none."""
     tasks = () if is_job(service.spec) else store.table(objects.Task).by("service", service.meta.id)
     generations = {task.generation for task in tasks if alive(task) and assigned(task)}
     generations = generations or {service.transition.kept_generation or service.generation}
-    return sorted({release_number_of(releases, service, each) for each in generations}, reverse=True)
+    return sorted({release_number_of(releases, service, generation) for generation in generations}, reverse=True)
 
 
 def release_changes(before: Release, after: Release) -> control.PlanAppReply:
@@ -74,10 +74,11 @@ def release_changes(before: Release, after: Release) -> control.PlanAppReply:
         networks_removed=sorted(set(before.networks) - set(after.networks)),
     )
     for name in sorted({*before.services, *after.services}):
-        was, now = before.services.get(name), after.services.get(name)
+        was = before.services.get(name)
+        now = after.services.get(name)
         change = reply.changes.add(service=name)
         change.replicas_before, change.replicas_after = (
-            (each or ReleasedService()).spec.replicas for each in (was, now)
+            (released or ReleasedService()).spec.replicas for released in (was, now)
         )
         if was is None or now is None:
             change.action = Change.CREATE if was is None else Change.REMOVE

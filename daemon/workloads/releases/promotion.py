@@ -33,7 +33,8 @@ def promote(
 ) -> Promotion:
     """Matches services by name. `built`: the images that the app's files say how to build. Raises Refused."""
     promotion = Promotion(deepcopy(asked), _release(store, asked.tenant, source, now_unix_ms))
-    release, of_release = promotion.release, f"release {promotion.release.number} of {promotion.release.app}"
+    release = promotion.release
+    of_release = f"release {promotion.release.number} of {promotion.release.app}"
     if not set(asked.services).intersection(release.services):
         raise Refused(f"{of_release} has none of these services", Kind.NOT_POSSIBLE)
     for name in sorted(asked.services):
@@ -56,9 +57,9 @@ def with_other_files(promotion: Promotion) -> Iterator[str]:
     """Yields the services that mount other project files than in the release, at the same place."""
     for name in sorted(set(promotion.app.services).intersection(promotion.release.services)):
         mounts = promotion.release.services[name].spec.container.mounts
-        tested = {each.target: each.shipped.digest for each in mounts if each.shipped.digest}
-        ours = (each for each in promotion.app.services[name].container.mounts if each.shipped.digest)
-        if any(tested.get(each.target, each.shipped.digest) != each.shipped.digest for each in ours):
+        tested = {mount.target: mount.shipped.digest for mount in mounts if mount.shipped.digest}
+        ours = (mount for mount in promotion.app.services[name].container.mounts if mount.shipped.digest)
+        if any(tested.get(mount.target, mount.shipped.digest) != mount.shipped.digest for mount in ours):
             yield name
 
 
@@ -69,7 +70,8 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
     release = require_specs(find_release(store, app, source.number))
     if source.number:
         return release
-    releases, how = releases_of(store, app), ""
+    releases = releases_of(store, app)
+    how = ""
     if release.state != Release.STATE_DONE and outcome_of(store, app, release, now_unix_ms, settle=False) != DONE:
         how = "has failed" if release.state == Release.STATE_FAILED else "has not finished"
     for name, service in sorted(services_of(store, app).items()):
@@ -86,12 +88,13 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
 
 def _is_stand_in(store: Store, tested: ReleasedService, image: str) -> bool:
     """Returns whether the release has another program in the image's place, such as a mail server for tests."""
-    is_built = any(each.HasField("build") for each in store.table(objects.Image).by("manifest", tested.image_digest))
+    is_built = any(other.HasField("build") for other in store.table(objects.Image).by("manifest", tested.image_digest))
     return not is_built and repository_of(valid_reference(image)) != repository_of(tested.spec.container.image)
 
 
 def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built: Collection[str], source: str) -> None:
-    ours, theirs = promotion.app.services[name].container, tested.spec.container
+    ours = promotion.app.services[name].container
+    theirs = tested.spec.container
     if ours.image not in built and ours.image != theirs.image and any(map(_holds_data, ours.mounts)):
         raise Refused(  # such as another major version of a database
             f"service {name} keeps data, and has the image {ours.image} here but {theirs.image} in {source}; "

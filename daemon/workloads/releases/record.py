@@ -39,8 +39,9 @@ def plan_release(
     store = draft.store
     if feature_level_of(store) < RELEASES_LEVEL:
         return
-    changed = {each.service for each in reply.changes if _is_change(each)}
-    stored, releases = services_of(store, app), releases_of(store, app)
+    changed = {change.service for change in reply.changes if _is_change(change)}
+    stored = services_of(store, app)
+    releases = releases_of(store, app)
     services = _drafted_services(draft, app)
     networks = _networks_of(draft, app, services, earlier=False)
     if releases and not changed and not release.back_to and _is_unchanged(releases, stored, networks):
@@ -58,9 +59,12 @@ def plan_release(
     _store(draft, app, release, services, cipher)
     if release.too_large:
         reply.warnings.append(f"release {release.number} is too large to be kept, so no rollback can return to it")
-    for name in services.keys() - changed if releases else ():
-        if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[name].generation:
-            release.services[name].completed = earlier.completed
+    if releases:
+        for name in services.keys() - changed:
+            if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[
+                name
+            ].generation:
+                release.services[name].completed = earlier.completed
     _delete_oldest(draft, [release, *releases])
 
 
@@ -79,7 +83,7 @@ def _is_change(change: control.ServiceChange) -> bool:
 def _is_unchanged(
     releases: Sequence[Release], services: Mapping[str, objects.Service], networks: Mapping[str, objects.NetworkSpec]
 ) -> bool:
-    numbers = {release_number_of(releases, each, each.generation) for each in services.values()}
+    numbers = {release_number_of(releases, service, service.generation) for service in services.values()}
     same_parts = services.keys() == set(releases[0].services) and networks == dict(releases[0].networks)
     return numbers == {releases[0].number} and same_parts and releases[0].state != Release.STATE_UNFINISHED
 
@@ -102,15 +106,16 @@ def _record_earlier_state(
     release = Release(changed=sorted(services))
     _store(draft, app, release, services, cipher, earlier=True)
     outcome = outcome_of(draft.store, app, release, draft.now_unix_ms, settle=False)
-    release.state, release.message = (UNFINISHED if outcome == GOING else outcome).state, outcome.message
+    release.state = (UNFINISHED if outcome == GOING else outcome).state
+    release.message = outcome.message
     note_results(draft.store, app, release)
     return release
 
 
 def _drafted_services(draft: Draft, app: objects.App) -> dict[str, objects.Service]:
-    stored = {each.meta.id: each for each in draft.store.table(objects.Service).by("app", key_of(app))}
+    stored = {service.meta.id: service for service in draft.store.table(objects.Service).by("app", key_of(app))}
     drafted = filter(None, (stored | draft.changed(objects.Service)).values())
-    return {each.meta.name: each for each in drafted if is_released(each)}
+    return {service.meta.name: service for service in drafted if is_released(service)}
 
 
 def _store(
@@ -124,7 +129,9 @@ def _store(
 ) -> None:
     app.release += 1
     release.meta.CopyFrom(objects.Meta(id=draft.new_id(), name=str(app.release), tenant=app.meta.tenant, format=1))
-    release.app, release.number, release.state = app.meta.name, app.release, Release.STATE_GOING
+    release.app = app.meta.name
+    release.number = app.release
+    release.state = Release.STATE_GOING
     if release.HasField("commit"):
         commit = release.commit
         commit.id, commit.subject = commit.id[:COMMIT_CHARACTERS_MAX], commit.subject[:COMMIT_CHARACTERS_MAX]
@@ -134,7 +141,8 @@ def _store(
             released.spec.CopyFrom(service.spec)
         released.spec.restarted = 0
         released.labels.update(service.meta.labels)
-        released.image_digest, released.service_id = service.image_digest, service.meta.id
+        released.image_digest = service.image_digest
+        released.service_id = service.meta.id
         released.generation = service.generation
     for name, network in _networks_of(draft, app, services, earlier).items():
         release.networks[name].CopyFrom(network)
@@ -153,30 +161,31 @@ def _networks_of(
     draft: Draft, app: objects.App, services: Mapping[str, objects.Service], earlier: bool
 ) -> dict[str, objects.NetworkSpec]:
     """Returns the networks that the services use. `earlier`: as they were before the draft."""
-    used = {name for each in services.values() for name in each.spec.networks}
-    stored = {each.meta.id: each for each in draft.store.table(objects.Network).by("app", key_of(app))}
+    used = {name for service in services.values() for name in service.spec.networks}
+    stored = {network.meta.id: network for network in draft.store.table(objects.Network).by("app", key_of(app))}
     own = {
-        each.meta.name: objects.NetworkSpec(
-            internal=each.internal,
-            ipv6_disabled=each.ipv6_disabled,
-            ipv6_wanted_line=int(each.ipv6_wanted),
-            closed=each.closed,
-            shared_name=each.shared_name,
-            labels=each.meta.labels,
+        network.meta.name: objects.NetworkSpec(
+            internal=network.internal,
+            ipv6_disabled=network.ipv6_disabled,
+            ipv6_wanted_line=int(network.ipv6_wanted),
+            closed=network.closed,
+            shared_name=network.shared_name,
+            labels=network.meta.labels,
         )
-        for each in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
-        if each.meta.name in used
+        for network in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
+        if network.meta.name in used
     }
     return own | {
         name: objects.NetworkSpec(external=True, shared_name=external_name(network))
-        for each in services.values()
-        for name, identifier in each.spec.external_networks.items()
+        for service in services.values()
+        for name, identifier in service.spec.external_networks.items()
         if (network := draft.store.get(objects.Network, identifier)) is not None
     }
 
 
 def _delete_oldest(draft: Draft, releases: Sequence[Release]) -> None:
-    previous, size_bytes = previous_release(releases), 0
+    previous = previous_release(releases)
+    size_bytes = 0
     for count, release in enumerate(releases, start=1):
         size_bytes += release.ByteSize()
         if count > 1 and release is not previous and (count > RELEASES_MAX or size_bytes > RELEASES_BYTES_MAX):

@@ -33,7 +33,8 @@ from spec.volumes.trash import Entry
 
 POLL_INTERVAL_S = 5.0
 STOP_S_MAX = 600.0  # until the tasks of a volume have stopped
-SWAP_S_MAX, SWAP_RETRY_S = 600.0, 2.0  # for a host that does not answer
+SWAP_S_MAX = 600.0  # for a host that does not answer
+SWAP_RETRY_S = 2.0
 CHUNKS_AHEAD_MAX = 2
 
 
@@ -45,7 +46,7 @@ def trash_loop(writer: Writer) -> Loop:
     def plan(draft: Draft) -> None:
         nonlocal ends_s
         now_s = clock.monotonic_s()
-        left_ms = {each: each[1] - draft.now_unix_ms for each in map(expiry_of, all_entries(draft.store))}
+        left_ms = {expiry: expiry[1] - draft.now_unix_ms for expiry in map(expiry_of, all_entries(draft.store))}
         ends_s = {
             key: ends_s.get(key, now_s + (ms if ms > 0 else OVERDUE_GRACE_MS) / 1000) for key, ms in left_ms.items()
         }
@@ -62,9 +63,9 @@ def trash_loop(writer: Writer) -> Loop:
 def refill_loop(voter: VoterContext) -> Loop:
     def wakes(batch: ChangeBatch) -> bool:
         sides = (
-            each for change in batch.changes if change.table == "volumes" for each in (change.before, change.after)
+            volume for change in batch.changes if change.table == "volumes" for volume in (change.before, change.after)
         )
-        return any(isinstance(each, Volume) and is_refilling(each) for each in sides)
+        return any(isinstance(side, Volume) and is_refilling(side) for side in sides)
 
     async def work() -> float:
         await for_each(voter.store, Volume, partial(_refill, voter), wakes=wakes, chosen=is_refilling)
@@ -91,21 +92,23 @@ async def _refill(voter: VoterContext, first: Volume) -> None:
 
 
 async def _copy(voter: VoterContext, volume: Volume) -> None:
-    store, refill = voter.store, volume.refill
+    store = voter.store
+    refill = volume.refill
     with trio.move_on_after(STOP_S_MAX):
         while any(uses(task, volume) and not gone(task) for task in store.table(Task).by("node", volume.node_id)):
             await store.changed(store.revision)
     if entries_with_id(store, refill.id):  # it was done under an earlier leader
         return
     entries = (
-        each for each in entries_with_id(store, refill.entry_id) if each.volume.meta.tenant == volume.meta.tenant
+        entry for entry in entries_with_id(store, refill.entry_id) if entry.volume.meta.tenant == volume.meta.tenant
     )
     if (entry := next(entries, None)) is None:
         raise Refused(f"the trash no longer has the entry {refill.entry_id}")
     first = ImportVolumeRequest()
     target = first.start
     target.CopyFrom(VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=True))
-    target.trash_id, target.path = refill.id, entry.record.path
+    target.trash_id = refill.id
+    target.path = entry.record.path
     if entry.volume.meta.id == volume.meta.id and volume.storage.driver == IMAGE and not target.path:
         target.swap_id = entry.id
         await _swap(voter, volume, first)

@@ -16,14 +16,14 @@ from proto.storage_pb2 import Claim, Trashed, VolumeSource
 from proto.trash_pb2 import TrashEntry
 from raft.store import Store
 from raft.view import caller_view, unfiltered, would_show
-from spec.volumes.trash import NEVER_UNIX_MS, Entry, is_meant, removal_id, whole_entry
+from spec.volumes.trash import NEVER_UNIX_MS, Entry, matches_id, removal_id, whole_entry
 
 
 def visible_entries(store: Store, is_admin: bool) -> list[Entry]:
     """Returns each entry once, the newest first. `is_admin`: the caller is an admin of the cluster."""
     found: dict[str, Entry] = {}
     for entry in [*all_entries(caller_view(store)), *(_unused_entries(store) if is_admin else ())]:
-        if not entry.is_going and (is_admin or not entry.volume.trash.foreign):
+        if not entry.is_being_deleted and (is_admin or not entry.volume.trash.foreign):
             found.setdefault(entry.id, entry)
     return [*found.values()]
 
@@ -35,9 +35,9 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
     entries = visible_entries(store, is_admin)
     found: dict[str, Entry] = {}
     for text in ids:
-        named = {each.id: each for each in entries if is_meant(each.id, text)}
+        named = {entry.id: entry for entry in entries if matches_id(entry.id, text)}
         if not named:
-            of_name = [each for each in entries if text in (each.origin, each.volume.app)]
+            of_name = [entry for entry in entries if text in (entry.origin, entry.volume.app)]
             hint = f"; the newest entry of that name is {of_name[0].id}" if of_name else ""
             raise Refused(f"the trash has no entry {text[:100]!r}{hint}; see `fairway trash ls`", Kind.NOT_FOUND)
         found |= named
@@ -45,12 +45,13 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
 
 
 def secrets_of(store: Store, entry: Entry) -> list[TaskFile]:
-    files = filter(None, (store.get(TaskFile, each) for each in entry.record.secret_ids))
-    return [each for each in files if each.generated and each.meta.tenant == entry.volume.meta.tenant]
+    files = filter(None, (store.get(TaskFile, secret_id) for secret_id in entry.record.secret_ids))
+    return [file for file in files if file.generated and file.meta.tenant == entry.volume.meta.tenant]
 
 
 def describe(store: Store, entry: Entry) -> TrashEntry:
-    volume, record = entry.volume, entry.record
+    volume = entry.volume
+    record = entry.record
     return TrashEntry(
         id=entry.id,
         tenant=tenant_of(volume),
@@ -65,7 +66,7 @@ def describe(store: Store, entry: Entry) -> TrashEntry:
         size_bytes=record.size_bytes if record.HasField("size_bytes") else None,
         since_unix_ms=entry.since_unix_ms,
         expires_unix_ms=entry.expires_unix_ms if entry.expires_unix_ms < NEVER_UNIX_MS else 0,
-        secrets=[each.meta.name for each in secrets_of(store, entry)],
+        secrets=[secret.meta.name for secret in secrets_of(store, entry)],
     )
 
 
@@ -80,15 +81,16 @@ def store_unused(draft: Draft, entries: Iterable[Entry]) -> None:
 def _unused_entries(store: Store) -> Iterator[Entry]:
     """Yields the folders that no volume uses. They keep their ids, by which a search or `volume adopt` finds them."""
     for node, data in unused_data.all_unused(store):
-        find, meant = data.find, unused_data.meant_for(store, data)
+        find = data.find
+        intended = unused_data.intended_volume(store, data)
         volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
         while (
             taken := unfiltered(store).get(Volume, volume_id)
         ) is not None and taken.source.volume_id != find.volume_id:
             volume_id = id_of(volume_id)
         volume = Volume(
-            meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(meant or Volume()), format=1),
-            app=(meant or data).app,
+            meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(intended or Volume()), format=1),
+            app=(intended or data).app,
             node_id=node.meta.id,
             pool=find.pool,
             storage=find.storage if find.storage.ByteSize() else None,
@@ -101,6 +103,6 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
             ),
         )
         volume.settings.CopyFrom(settings_of(volume))
-        volume.settings.name = meant.meta.name if meant is not None else data.name or "unknown"
+        volume.settings.name = intended.meta.name if intended is not None else data.name or "unknown"
         if taken is None and would_show(store, volume):
             yield whole_entry(volume)

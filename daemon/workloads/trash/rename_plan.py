@@ -17,7 +17,7 @@ from proto.storage_pb2 import Trashed
 from proto.trash_pb2 import SECRET_CHOICE_RESTORE, RenameVolumeRequest, RestoredVolumes
 from raft.view import caller_view
 from spec.volumes.storage import MEMORY, full_name, volume_and_slots
-from spec.volumes.trash import Entry, in_trash, is_meant, whole_entry
+from spec.volumes.trash import Entry, in_trash, matches_id, whole_entry
 
 
 def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> RestoredVolumes:
@@ -25,7 +25,8 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
         raise Refused("the old and the new name must differ")
     transfers = _of_app(draft, request) if request.app else _of_volume(draft, request)
     for transfer in [*transfers]:
-        source, target = transfer.source.volume, draft.store.table(Volume).unique("name", transfer.key)
+        source = transfer.source.volume
+        target = draft.store.table(Volume).unique("name", transfer.key)
         if is_busy(source):
             raise Refused(f"volume {full_name(source)} is busy; try again", Kind.NOT_POSSIBLE)
         check_unused(source, draft.store.table(Task).by("node", source.node_id))
@@ -39,8 +40,8 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
             transfers.remove(transfer)
             mark_removed(draft, draft.edit(source))
         elif has_held_data(target) and not request.replace:
-            words = f"volume {transfer.full_name} exists; with --replace its data go to the trash"
-            raise Refused(words, Kind.CONFLICT)
+            message = f"volume {transfer.full_name} exists; with --replace its data go to the trash"
+            raise Refused(message, Kind.CONFLICT)
     reply = plan_transfers(draft, transfers, SECRET_CHOICE_RESTORE if request.app else request.secrets, reseal)
     for transfer, restored in zip(transfers, reply.restored, strict=True):
         restored.source = transfer.source.origin
@@ -58,18 +59,21 @@ def _as_entry(draft: Draft, volume: Volume) -> Entry:
 def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     volume = find_volume(draft.store, request.old_name, exact=True)
     for service, _ in users_of(draft, volume):
-        words = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
-        raise Refused(f"{words}; run `fairway down` first, or deploy without that volume", Kind.NOT_POSSIBLE)
+        message = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
+        raise Refused(f"{message}; run `fairway down` first, or deploy without that volume", Kind.NOT_POSSIBLE)
     app, _, name = request.new_name.rpartition("/")
     family = volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app)))
     return [
-        Transfer(_as_entry(draft, each), app, name + each.meta.name.removeprefix(volume.meta.name)) for each in family
+        Transfer(_as_entry(draft, member), app, name + member.meta.name.removeprefix(volume.meta.name))
+        for member in family
     ]
 
 
 def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
-    store, old, new = draft.store, request.old_name, request.new_name
-    tenants = {each.meta.tenant for each in caller_view(store).table(Volume) if each.app == old}
+    store = draft.store
+    old = request.old_name
+    new = request.new_name
+    tenants = {volume.meta.tenant for volume in caller_view(store).table(Volume) if volume.app == old}
     if len(tenants) > 1:
         raise Refused(f"several tenants have an app {old}; choose one with --tenant")
     app = next(iter(tenants), ""), old
@@ -78,10 +82,10 @@ def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
             f"app {old} is running; stop it first with `fairway rm {old}`, which keeps its data", Kind.NOT_POSSIBLE
         )
     volumes = [*store.table(Volume).by("app", app), *anonymous_volumes.of_app(draft, *app)]
-    sources = {each.meta.name: _as_entry(draft, each) for each in volumes if not in_trash(each)}
-    removed = [each for each in entries_of_app(store, *app) if each.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
+    sources = {volume.meta.name: _as_entry(draft, volume) for volume in volumes if not in_trash(volume)}
+    removed = [entry for entry in entries_of_app(store, *app) if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
     for entry in removed:  # the anonymous volumes that it had when it was stopped
-        if is_meant(entry.id, removed[0].id.partition("-")[0]):
+        if matches_id(entry.id, removed[0].id.partition("-")[0]):
             sources.setdefault(entry.name, entry)
     if not sources:
         raise Refused(f"there are no volumes of an app {old!r}", Kind.NOT_FOUND)

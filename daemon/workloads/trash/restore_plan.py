@@ -22,7 +22,7 @@ from daemon.state.quota import check_volumes
 from daemon.state.services import external_ids, external_name
 from daemon.state.storage_changes import change_storage, immutable_difference
 from daemon.state.trash import (
-    edited,
+    editable_entry,
     entries_of_app,
     is_being_read,
     is_refilling,
@@ -31,7 +31,7 @@ from daemon.state.trash import (
     settings_of,
 )
 from daemon.state.volume_group import Group, is_template
-from daemon.state.volumes import bind, check_found, clones_of, is_changing
+from daemon.state.volumes import bind, check_data_not_missing, clones_of, is_changing
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import host_for, plan_imported, volume_to_fill
 from daemon.workloads.commands.volumes import begin_roll_back, check_new_snapshot
@@ -75,7 +75,7 @@ class Transfer:
 def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: bool, reseal: Reseal) -> RestoredVolumes:
     entries = find_entries(draft.store, request.ids, is_admin)
     if request.into and (len(entries) > 1 or request.into_app):
-        listed = names_text([f"{each.id} ({each.origin})" for each in entries], "entries", 10)
+        listed = names_text([f"{entry.id} ({entry.origin})" for entry in entries], "entries", 10)
         raise Refused(f"--into takes one entry and no --into-app; name one of {listed}")
     transfers = []
     for entry in entries:
@@ -86,8 +86,8 @@ def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: b
         if not has_held_data(entry.volume):
             raise Refused(f"the host of entry {entry.id} has not set it aside yet; start that host", Kind.NOT_POSSIBLE)
         if entry.volume.search.restored:
-            words = f"the data of entry {entry.id} have not been found since the cluster was restored"
-            raise Refused(f"{words}; join or remove the hosts that are down in `fairway host ls`", Kind.NOT_POSSIBLE)
+            message = f"the data of entry {entry.id} have not been found since the cluster was restored"
+            raise Refused(f"{message}; join or remove the hosts that are down in `fairway host ls`", Kind.NOT_POSSIBLE)
     return plan_transfers(draft, transfers, request.secrets, reseal)
 
 
@@ -95,9 +95,9 @@ def plan_transfers(
     draft: Draft, transfers: Sequence[Transfer], choice: SecretChoice.ValueType, reseal: Reseal
 ) -> RestoredVolumes:
     draft.require_feature_level(TRASH_LEVEL)
-    for key, count in Counter(each.key for each in transfers).items():
+    for key, count in Counter(transfer.key for transfer in transfers).items():
         if count > 1:
-            ids = " and ".join(each.source.id for each in transfers if each.key == key)
+            ids = " and ".join(transfer.source.id for transfer in transfers if transfer.key == key)
             raise Refused(f"{ids} are of the same volume; restore one at a time")
     restoring = _Restoring(draft, transfers)
     by_app: dict[tuple[str, str], list[tuple[Transfer, Volume]]] = {}
@@ -129,7 +129,7 @@ def plan_refill_end(draft: Draft, volume_id: str, refill: VolumeRefill, error: s
         return
     plan_imported(draft, volume_id)
     _note_choice(draft, volume)
-    for file in filter(None, (draft.store.get(TaskFile, each) for each in refill.secret_ids)):
+    for file in filter(None, (draft.store.get(TaskFile, secret_id) for secret_id in refill.secret_ids)):
         release_secret(draft, file)
 
 
@@ -144,7 +144,8 @@ class _Restoring:
 
     def plan(self, transfer: Transfer) -> Volume:
         """Returns the volume that has the data, or will."""
-        draft, source = self._draft, transfer.source
+        draft = self._draft
+        source = transfer.source
         target = draft.store.table(Volume).unique("name", transfer.key)
         if target is None:
             self._check_new(transfer)
@@ -212,13 +213,16 @@ class _Restoring:
         self._check_up(source)
         scratch = draft.scratch()
         group = Group(scratch, target, self._nodes)
-        beside = {each.key for each in self._transfers if each.source.volume.node_id == source.node_id}
-        if group.why_pinned(False) or any((e.meta.tenant, e.app, e.meta.name) not in beside for e in group.volumes):
+        beside = {transfer.key for transfer in self._transfers if transfer.source.volume.node_id == source.node_id}
+        if group.why_pinned(False) or any(
+            (volume.meta.tenant, volume.app, volume.meta.name) not in beside for volume in group.volumes
+        ):
             return False
         return VolumePlacement(scratch, self._nodes).runs_on(group, source.node_id)
 
     def _swap(self, transfer: Transfer, target: Volume | None) -> Volume:
-        draft, source = self._draft, transfer.source.volume
+        draft = self._draft
+        source = transfer.source.volume
         own = settings_of(source)
         inherited_id = own.backup_status.good.snapshot.id or own.backup_status.inherited_id
         settings = own if target is None else settings_of(target)
@@ -238,7 +242,8 @@ class _Restoring:
             set_labels(volume.meta, target.meta.labels)
         for name in ("trash", "settings", "kept_until_unix_ms", "anonymous", "source", "failure", "problems"):
             volume.ClearField(name)
-        volume.app, volume.meta.name = transfer.app, transfer.name
+        volume.app = transfer.app
+        volume.meta.name = transfer.name
         if owner is not None and (target is not None or _stays_anonymous(transfer)):
             volume.anonymous.CopyFrom(owner)
             clear_holder(volume)
@@ -265,8 +270,12 @@ class _Restoring:
     def _apply(self, volume: Volume, settings: VolumeSettings) -> None:
         draft = self._draft
         volume.shared_name = settings.shared_name
-        others = (each for each in draft.volumes() if each.meta.tenant == volume.meta.tenant and each is not volume)
-        if volume.shared_name and any(external_name(each) == volume.shared_name for each in others):
+        others = (
+            existing
+            for existing in draft.volumes()
+            if existing.meta.tenant == volume.meta.tenant and existing is not volume
+        )
+        if volume.shared_name and any(external_name(other) == volume.shared_name for other in others):
             raise Refused(f"another volume has the name {volume.shared_name}; choose one with --into", Kind.CONFLICT)
         volume.ClearField("backup")
         volume.ClearField("backup_status")
@@ -281,8 +290,8 @@ class _Restoring:
     def _create(self, transfer: Transfer) -> Volume:
         draft = self._draft
         if _stays_anonymous(transfer) or (transfer.is_undo and in_trash(transfer.source.volume)):
-            words = f"entry {transfer.source.id} needs the volume {transfer.full_name}, which is gone"
-            raise Refused(f"{words}; restore that first, or name another with --into", Kind.NOT_POSSIBLE)
+            message = f"entry {transfer.source.id} needs the volume {transfer.full_name}, which is gone"
+            raise Refused(f"{message}; restore that first, or name another with --into", Kind.NOT_POSSIBLE)
         if not transfer.app:
             return new_volume(draft, transfer.key[0], transfer.name)
         asked = VolumeTarget(app=transfer.app, volume=transfer.name)
@@ -295,7 +304,7 @@ class _Restoring:
         draft = self._draft
         if not (can_be_kept(volume) or volume.storage.driver == CSI):
             raise Refused(f"volume {full_name(volume)} is not a local, image or CSI volume", Kind.NOT_POSSIBLE)
-        check_found(volume)
+        check_data_not_missing(volume)
         self._check_up(source.volume)
         if not volume.node_id:
             bind(draft, volume, self._nodes[host_for(draft, volume)])
@@ -307,7 +316,7 @@ class _Restoring:
         volume.refill.CopyFrom(VolumeRefill(id=self._trash_id(volume), entry_id=source.id))
 
     def _return_snapshot(self, source: Entry) -> Volume:
-        entry = edited(self._draft, source)
+        entry = editable_entry(self._draft, source)
         assert entry is not None and entry.snapshot is not None
         check_new_snapshot(source.volume, entry.snapshot.name)
         entry.snapshot.ClearField("trash")
@@ -342,7 +351,11 @@ def _note_choice(draft: Draft, volume: Volume) -> None:
         accept_present(draft, volume)
     for stored in entries_of_app(draft.store, volume.meta.tenant, volume.app):
         was_ahead = stored.record.cause == Trashed.CAUSE_AHEAD and stored.name == volume.meta.name
-        if was_ahead and (entry := edited(draft, stored)) is not None:
+        if was_ahead and (entry := editable_entry(draft, stored)) is not None:
             entry.record.cause = Trashed.CAUSE_DIVERGED
-        elif stored.name == volume.meta.name and is_left_behind(stored.volume) and (entry := edited(draft, stored)):
+        elif (
+            stored.name == volume.meta.name
+            and is_left_behind(stored.volume)
+            and (entry := editable_entry(draft, stored))
+        ):
             entry.record.reviewed = True

@@ -32,19 +32,23 @@ def stage_secrets(
     """Returns new, unstored versions of those secrets that the app of `targets` lacks or must get back.
 
     Raises Refused if the app's other data may depend on a present value, and the operator has not chosen."""
-    tenant, app = targets[0].meta.tenant, targets[0].app
+    tenant = targets[0].meta.tenant
+    app = targets[0].app
     staged: dict[str, TaskFile] = {}
-    for file in files if app else ():
-        own_name = file.meta.name.removeprefix(f"{file.app}_")
-        name = file.meta.name if own_name == file.meta.name else f"{app}_{own_name}"
-        present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
-        if name in staged or (present is not None and not (present.generated and present.app == app)):
-            continue
-        fresh = reseal(file, name)
-        if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
-            fresh.app, fresh.generated, fresh.outlives_app = app, True, file.outlives_app
-            fresh.meta.labels.update(file.meta.labels)
-            staged[name] = fresh
+    if app:
+        for file in files:
+            own_name = file.meta.name.removeprefix(f"{file.app}_")
+            name = file.meta.name if own_name == file.meta.name else f"{app}_{own_name}"
+            present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
+            if name in staged or (present is not None and not (present.generated and present.app == app)):
+                continue
+            fresh = reseal(file, name)
+            if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
+                fresh.app = app
+                fresh.generated = True
+                fresh.outlives_app = file.outlives_app
+                fresh.meta.labels.update(file.meta.labels)
+                staged[name] = fresh
     return [*staged.values()]
 
 
@@ -59,10 +63,10 @@ def release_secret(draft: Draft, file: TaskFile) -> None:
     """Makes a staged secret the newest version of its name, which its services get through new tasks."""
     present = newest_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
     if present is None or (present.app == file.app and not same_content(present, file)):
-        made = create_version(draft, file, present, file.app)
-        made.in_trash = False
+        created = create_version(draft, file, present, file.app)
+        created.in_trash = False
         if present is not None:
-            move_services(draft, made, present.version)
+            move_services(draft, created, present.version)
 
 
 def _replaces(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType) -> bool:
@@ -70,17 +74,19 @@ def _replaces(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice
         return choice == SECRET_CHOICE_RESTORE
     app = present.meta.tenant, present.app
     services = draft.store.table(Service).by("app", app)
-    users = [each for each in services if any(mount.name == present.meta.name for mount in all_files(each.spec))]
+    users = [
+        service for service in services if any(mount.name == present.meta.name for mount in all_files(service.spec))
+    ]
 
     def may_depend(volume: Volume) -> bool:
-        is_own = any(each.meta.name == volume.anonymous.service for each in users)
+        is_own = any(user.meta.name == volume.anonymous.service for user in users)
         return not services or is_own or bool(key_in_file(volume, users))
 
     if not any(map(may_depend, targets)):
         return False
-    names = {each.meta.name for each in targets}
-    others = (each for each in draft.store.table(Volume).by("app", app) if each.meta.name not in names)
-    if depending := sorted(full_name(each) for each in others if has_held_data(each) and may_depend(each)):
+    names = {target.meta.name for target in targets}
+    others = (volume for volume in draft.store.table(Volume).by("app", app) if volume.meta.name not in names)
+    if depending := sorted(full_name(other) for other in others if has_held_data(other) and may_depend(other)):
         raise Refused(
             f"these data are from when secret {present.meta.name} had another value, and "
             f"{names_text(depending, 'volumes')} may need the present one. If these data hold that password, as a "

@@ -108,7 +108,7 @@ def test_syslog_gets_every_line(tmp_path: Path, way: str) -> None:
 @pytest.mark.root
 @pytest.mark.parametrize("way", ["unix", "tcp"])
 def test_rsyslog_reads_what_it_is_sent(tmp_path: Path, way: str) -> None:
-    tree = debian_packages.unpacked("rsyslog", ["rsyslog", "libestr0", "libfastjson4"], with_libraries=False)
+    tree = debian_packages.unpack_packages("rsyslog", ["rsyslog", "libestr0", "libfastjson4"], with_libraries=False)
     modules = next(tree.glob("usr/lib/*/rsyslog"))
     listens = tmp_path / ("log" if way == "unix" else "port")
     tcp = f'address="127.0.0.1" port="0" listenPortFileName="{listens}"'
@@ -168,7 +168,7 @@ def test_what_a_datagram_does_not_hold_goes_as_a_file(tmp_path: Path, monkeypatc
 
     path = str(tmp_path / "journal")
     monkeypatch.setattr(log_receivers, "JOURNAL_SOCKET", path)
-    words = dict.fromkeys(log_receivers.TAG_WORDS, "x")
+    words = dict.fromkeys(log_receivers.TAG_FIELDS, "x")
     line = LogLine(unix_ns=1, text=b"first\n" + b"y" * 1_000_000)
     with datagram_server(path) as (_, received):
 

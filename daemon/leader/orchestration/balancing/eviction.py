@@ -36,7 +36,7 @@ def hosts_to_evict_from(nodes: Collection[objects.Node], now_unix_ms: int) -> li
         since_unix_ms = evicting_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
         if since_unix_ms is not None and since_unix_ms + LEAVE_AFTER_MS <= now_unix_ms:
             found.append((since_unix_ms, node.meta.name, node))
-    return [node for _, _, node in sorted(found, key=lambda one: one[:2])]
+    return [node for _, _, node in sorted(found, key=lambda item: item[:2])]
 
 
 def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
@@ -77,12 +77,12 @@ def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.No
         target = None if isinstance(candidate, str) else scheduler.place(candidate).node
         if target is None or target.meta.id == source.meta.id:
             return False
-        words = BLOCKING[blocking_conditions(source)[0]][0]
-        begin_move(draft, service, task.slot, target, f"{source.meta.name} has {words}")
+        reason = BLOCKING[blocking_conditions(source)[0]][0]
+        begin_move(draft, service, task.slot, target, f"{source.meta.name} has {reason}")
         return True
 
     youngest_first = sorted(there, key=age_key, reverse=True)
-    ranked = sorted(youngest_first, key=lambda each: _priority(services[each.service_id]))
+    ranked = sorted(youngest_first, key=lambda candidate: _priority(services[candidate.service_id]))
     return any(draft.isolate(task.service_id, move, task) for task in ranked)
 
 

@@ -55,12 +55,14 @@ class AffinityRules:
         self._per_node_max = spec_of(task).placement.per_node_max
         self._guards = guards
         self._of = {
-            each.service: own if each.service == task.service else other(each.service)
-            for each in self._affinities
-            if each.service
+            affinity.service: own if affinity.service == task.service else other(affinity.service)
+            for affinity in self._affinities
+            if affinity.service
         }
-        self._own_affinities = [each for each in self._affinities if each.service and self._of[each.service] is own]
-        self._watched = [tasks for tasks in self._of.values() if tasks is not own] + [one.tasks for one in guards]
+        self._own_affinities = [
+            affinity for affinity in self._affinities if affinity.service and self._of[affinity.service] is own
+        ]
+        self._watched = [tasks for tasks in self._of.values() if tasks is not own] + [guard.tasks for guard in guards]
         self.about_itself = bool(self._own_affinities or self._per_node_max)
 
     def version(self) -> tuple[int, ...]:
@@ -76,10 +78,12 @@ class AffinityRules:
                 yield self._required_filter(affinity)
         for guard in self._guards:
             counts = guard.tasks.by_group(guard.same)[self._hosts.groups(guard.same)[0]]
-            where = _where(guard.same)
-            words = f"a task of {guard.service}, which keeps {self._service} away{where}"
+            where = _format_topology(guard.same)
+            reason = f"a task of {guard.service}, which keeps {self._service} away{where}"
             remedy = f"move {guard.service} elsewhere, or remove its anti_affinity"
-            yield Filter(Refusal(f"guard {guard.service}{where}", f"has {words}", f"have {words}", remedy), counts > 0)
+            yield Filter(
+                Refusal(f"guard {guard.service}{where}", f"has {reason}", f"have {reason}", remedy), counts > 0
+            )
 
     def preference_scores(self) -> Numbers:
         """Returns, by host, the sum of the weights of the preferences that it meets."""
@@ -115,24 +119,24 @@ class AffinityRules:
 
     def _bound_filter(self) -> Filter:
         tasks = "task" if self._per_node_max == 1 else "tasks"
-        words = f"{self._per_node_max} {tasks} of the service, as many as one host may have"
+        reason = f"{self._per_node_max} {tasks} of the service, as many as one host may have"
         remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
         refuses = self.own.other_slots_by_host(self._slot) >= self._per_node_max
-        return Filter(Refusal("bound", f"has {words}", f"have {words}", remedy, hindrance=PER_NODE_MAX), refuses)
+        return Filter(Refusal("bound", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX), refuses)
 
     def _required_filter(self, affinity: objects.Affinity) -> Filter:
         flags = self._near_flags(affinity)
-        where = _where(topology_keys(affinity))
+        where = _format_topology(topology_keys(affinity))
         if affinity.anti:
-            words = f"a task of {affinity.service}{where}"
+            reason = f"a task of {affinity.service}{where}"
             remedy = f"move {affinity.service} elsewhere, or make the anti_affinity optional"
-            return Filter(Refusal(f"near {affinity.service}{where}", f"has {words}", f"have {words}", remedy), flags)
-        words = f"no task of {affinity.service}{where}"
+            return Filter(Refusal(f"near {affinity.service}{where}", f"has {reason}", f"have {reason}", remedy), flags)
+        reason = f"no task of {affinity.service}{where}"
         remedy = f"run a task of {affinity.service} there, or make the affinity optional"
         refuses = ~flags
         if affinity.service == self._service and not flags.any():
             refuses = flags  # the first task of a service with affinity to itself may go anywhere
-        return Filter(Refusal(f"far {affinity.service}{where}", f"has {words}", f"have {words}", remedy), refuses)
+        return Filter(Refusal(f"far {affinity.service}{where}", f"has {reason}", f"have {reason}", remedy), refuses)
 
     def _near_flags(self, affinity: objects.Affinity) -> Flags:
         keys = topology_keys(affinity)
@@ -146,7 +150,7 @@ def _signed_weight(affinity: objects.Affinity) -> int:
     return max(affinity.weight, 1) * (-1 if affinity.anti else 1)
 
 
-def _where(keys: tuple[str, ...]) -> str:
+def _format_topology(keys: tuple[str, ...]) -> str:
     if keys == (HOST_KEY,):
         return ""
     return f" at the same {' and '.join(key.removeprefix(constraints.LABEL_PREFIX) for key in keys)}"

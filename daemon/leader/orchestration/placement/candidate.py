@@ -12,7 +12,7 @@ from daemon.state.claims import needs_claim, unavailable_reason
 from daemon.state.companions import format_shared, is_companion, task_to_join
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
-from daemon.state.handover import data_host, inherited, waits_for_holder, waits_to_inherit
+from daemon.state.handover import data_host, inherited_owner, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.layers import take_layer
 from daemon.state.pending_reasons import PER_NODE_MAX, Refusal
@@ -83,7 +83,7 @@ def candidate_of(
         return reason
     volumes = without_lost_hosts(volumes, nodes)
     anonymous = available_to(draft, task, image)
-    if closed := next(filter(None, (unavailable_reason(each, nodes) for each in anonymous)), ""):
+    if closed := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous)), ""):
         return closed
     home, before = data_host(draft, task, image.manifest_digest, anonymous, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
@@ -103,26 +103,35 @@ def candidate_of(
         if node_id not in nodes:
             return "the target host has left the cluster"
     if not is_companion(spec_of(task)):
-        return Candidate(task, image, volumes, node_id, home=home, barred=_barred(draft, task, volumes, nodes, node_id))
+        return Candidate(
+            task, image, volumes, node_id, home=home, barred=_hosts_without_room(draft, task, volumes, nodes, node_id)
+        )
     owner = task_to_join(draft, task, nodes)
     if isinstance(owner, str):
         return owner
     for volume in volumes:
         if volume.node_id not in ("", owner.node_id):
-            where, here = (nodes[each].meta.name if each in nodes else "" for each in (volume.node_id, owner.node_id))
+            where, here = (
+                nodes[node_id].meta.name if node_id in nodes else "" for node_id in (volume.node_id, owner.node_id)
+            )
             return (
                 f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
                 f"{format_shared(spec_of(task))} it shares, on {here}"
             )
     return Candidate(
-        task, image, volumes, owner.node_id, owner.meta.id, barred=_barred(draft, task, volumes, nodes, owner.node_id)
+        task,
+        image,
+        volumes,
+        owner.node_id,
+        owner.meta.id,
+        barred=_hosts_without_room(draft, task, volumes, nodes, owner.node_id),
     )
 
 
 def _writable_remote(spec: objects.ServiceSpec) -> str:
     """Returns the target of the first writable remote mount; empty if there is none."""
-    remotes = (each for each in spec.container.mounts if each.kind == objects.Mount.KIND_REMOTE)
-    return next((each.target for each in remotes if not each.read_only), "")
+    remotes = (mount for mount in spec.container.mounts if mount.kind == objects.Mount.KIND_REMOTE)
+    return next((remote.target for remote in remotes if not remote.read_only), "")
 
 
 def ignores_slots(spec: objects.ServiceSpec) -> bool:
@@ -137,20 +146,20 @@ def begins_afresh(draft: Draft, task: objects.Task) -> bool:
     return not takes_over and not task.HasField("move") and all(map(gone, in_slot))
 
 
-def unplaced(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
+def unplaced_volumes(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
     """Returns the volumes that still need space in a pool."""
     return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
 
 
-def _barred(
+def _hosts_without_room(
     draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str
 ) -> Barred:
     """Returns the hosts without room for the task's spec or new volumes. `only`: the one allowed host, if any."""
     full = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
-    if not (new := unplaced(volumes)):
+    if not (new := unplaced_volumes(volumes)):
         return full
     hosts = [only] if only else nodes
-    return (*full, *((each, why) for each in hosts if (why := draft.pools.refusal(nodes[each], new))))
+    return (*full, *((node_id, why) for node_id in hosts if (why := draft.pools.refusal(nodes[node_id], new))))
 
 
 def _reserved_hosts(
@@ -159,19 +168,23 @@ def _reserved_hosts(
     """Returns the hosts whose `max_replicas_per_node` is used up by members that have their data there, although some
     have no task at the moment. A new member would keep such a one from ever starting again."""
     spec = spec_of(task)
-    if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(e.node_id for e in volumes):
+    if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(
+        volume.node_id for volume in volumes
+    ):
         return ()
     service = draft.get(objects.Service, task.service_id)
-    stem, table = volumes[0].meta.name.rpartition(".")[0], draft.store.table(objects.Volume)
-    running = {each.slot for each in draft.tasks_of(task.service_id) if alive(each) and assigned(each)}
+    stem = volumes[0].meta.name.rpartition(".")[0]
+    table = draft.store.table(objects.Volume)
+    running = {other.slot for other in draft.tasks_of(task.service_id) if alive(other) and assigned(other)}
     homes: dict[str, set[int]] = {}
-    for slot in range(1, service.spec.replicas + 1) if service is not None else ():
-        stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
-        if stored is not None and stored.node_id in nodes and slot != task.slot:
-            homes.setdefault(stored.node_id, set()).add(slot)
-    words = "the data of as many members as one host may have"
+    if service is not None:
+        for slot in range(1, service.spec.replicas + 1):
+            stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
+            if stored is not None and stored.node_id in nodes and slot != task.slot:
+                homes.setdefault(stored.node_id, set()).add(slot)
+    reason = "the data of as many members as one host may have"
     remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
-    why = Refusal("reserved", f"has {words}", f"have {words}", remedy, hindrance=PER_NODE_MAX)
+    why = Refusal("reserved", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX)
     return tuple(
         (host, why) for host, slots in homes.items() if len(slots) >= spec.placement.per_node_max and slots - running
     )
@@ -187,8 +200,8 @@ def assign(
 ) -> None:
     """Assigns the task to the node, with its leased address and these devices."""
     task = candidate.task
-    for each in (lease, *draft.leases.devices(node, devices, task.meta.id)):
-        draft.create(each)
+    for held_lease in (lease, *draft.leases.devices(node, devices, task.meta.id)):
+        draft.create(held_lease)
     for volume in candidate.volumes:
         latest = draft.get(objects.Volume, volume.meta.id) or volume
         if not latest.node_id or (latest.unchanged and not volume.node_id):
@@ -199,7 +212,7 @@ def assign(
     edited.permission_scope = scope_on(node.meta.id, task, draft.strictness, permissions_of(draft.store))
     edited.devices.extend(devices)
     edited.shares_with = candidate.shares_with
-    edited.inherits = inherited(draft, task, node.meta.id)
+    edited.inherits = inherited_owner(draft, task, node.meta.id)
     succeed(draft, edited, candidate.image)
     hand_to(draft, task, candidate.image, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest
@@ -217,14 +230,16 @@ def assign(
         if network is not None:
             edited.networks.append(network.meta.id)
     edited.status.state = objects.TASK_STATE_ASSIGNED
-    edited.status.message, edited.status.hindrances[:] = "", ()
+    edited.status.message = ""
+    edited.status.hindrances[:] = ()
 
 
 def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns a reason to wait if a returned host has yet to report whether the slot's lost task still runs,
     or if many hosts are returning. The first of them would otherwise get the tasks of all others."""
     for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
-        other, node = draft.get(objects.Task, stored.meta.id), nodes.get(stored.node_id)
+        other = draft.get(objects.Task, stored.meta.id)
+        node = nodes.get(stored.node_id)
         if other is None or node is None or not resumable(other):
             continue
         if node.state != objects.NODE_STATE_DOWN:
@@ -240,7 +255,8 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
     """Returns a reason to wait for an earlier task: a slot's volumes serve one task at a time, and a stateful slot
     has one task at a time. If the earlier task's host is down, the scheduler gives the better message for a volume;
     a stateful slot waits for that host, since its task may still be running."""
-    volumes, stateful = set(named_volumes(spec_of(task))), spec_of(task).HasField("stateful")
+    volumes = set(named_volumes(spec_of(task)))
+    stateful = spec_of(task).HasField("stateful")
     if not volumes and not stateful:
         return ""
     for other in draft.tasks_of(task.service_id, (task.slot,)):
@@ -268,15 +284,15 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
 
 def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
     def is_there(slot: int) -> bool:
-        return any(serving(each) or kept(each) for each in draft.tasks_of(task.service_id, (slot,)))
+        return any(serving(other) or kept(other) for other in draft.tasks_of(task.service_id, (slot,)))
 
     missing = next((slot for slot in range(1, task.slot) if not is_there(slot)), None)
     if missing is None:
         return ""
-    words = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
+    reason = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
     if not any(map(assigned, draft.tasks_of(task.service_id, (task.slot,)))):
-        return words
+        return reason
     service = draft.get(objects.Service, task.service_id)
     if service is not None and service.spec.stateful.unordered_restarts:
         return ""
-    return f"{words}; `stateful: {{restart: unordered}}` lets a task restart out of turn"
+    return f"{reason}; `stateful: {{restart: unordered}}` lets a task restart out of turn"

@@ -12,7 +12,7 @@ from functools import cached_property
 from daemon.leader.orchestration.placement.host_table import HostTable
 from daemon.leader.orchestration.placement.hosts import Hosts, Numbers, table_of
 from daemon.leader.orchestration.placement.scheduler import Related, Scheduler
-from daemon.leader.orchestration.placement.task_locations import Name, guarding, name_in_app
+from daemon.leader.orchestration.placement.task_locations import Name, anti_affinities, name_in_app
 from daemon.state.allocator import host_ports
 from daemon.state.draft import Draft
 from daemon.state.permissions import permissions_of
@@ -39,8 +39,14 @@ class Ledger:
         for task, sign in ((before, -1), (after, 1)):
             if task is None or not (node_id := task.node_id):
                 continue
-            one, was = _taken_by(task), self._taken.pop(node_id, (0, 0, 0, 0))
-            now = (was[0] + sign * one[0], was[1] + sign * one[1], was[2] + sign * one[2], was[3] + sign * one[3])
+            amount = _taken_by(task)
+            was = self._taken.pop(node_id, (0, 0, 0, 0))
+            now = (
+                was[0] + sign * amount[0],
+                was[1] + sign * amount[1],
+                was[2] + sign * amount[2],
+                was[3] + sign * amount[3],
+            )
             if any(now):
                 self._taken[node_id] = now
             if node_id in self._table.index:
@@ -95,7 +101,8 @@ class TenantUse:
     def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
         """Returns the use by tenant, without that of these services (id -> tenant)."""
         for service_id, tenant in self._behind.items():
-            was, now = self._services.pop(service_id, NOTHING), used_by_tasks(table.by("service", service_id))
+            was = self._services.pop(service_id, NOTHING)
+            now = used_by_tasks(table.by("service", service_id))
             self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.minus(was))
             if now != NOTHING:
                 self._services[service_id] = now
@@ -147,9 +154,11 @@ class Census:
             if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
                 hosts.take(row, *(-amount for amount in _taken_by(stored)))
         self._counted.update(differing)
-        draft, tasks = self._draft, (task for task in differing.values() if task is not None)
-        permissions, isolated = permissions_of(draft.store), draft.strictness.isolated
-        return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related)
+        draft = self._draft
+        tasks = (task for task in differing.values() if task is not None)
+        permissions = permissions_of(draft.store)
+        isolated = draft.strictness.isolated
+        return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related_tasks)
 
     def quotas(self, pending: Iterable[Task]) -> Quotas:
         """Returns the quota accounting needed to place these tasks."""
@@ -171,14 +180,15 @@ class Census:
         found = [task for task in stored if task.meta.id not in self._changed]
         return found + [task for task in self._changed.values() if task is not None and matches(task)]
 
-    def _related(self, task: Task) -> Iterator[Related]:
+    def _related_tasks(self, task: Task) -> Iterator[Related]:
         """Yields the stored tasks that matter to this one, each once per pass."""
         if not self._is_new((task.service_id, task.generation, bool(spec_of(task).resources.devices))):
             return
-        table, ids = self._table, [task.service_id]
+        table = self._table
+        ids = [task.service_id]
         names = (name_in_app(task, affinity.service) for affinity in spec_of(task).placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
-        ids += [each.service_id for each in table.grouped(_keeps_away, name_in_app(task, task.service))]
+        ids += [other.service_id for other in table.grouped(_keeps_away, name_in_app(task, task.service))]
         found: list[Task] = []
         for service_id in filter(self._is_new, ids):
             yield from self._ordinary(service_id)
@@ -187,13 +197,14 @@ class Census:
             found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
         if spec_of(task).resources.devices and self._is_new(_has_devices):
             found += table.where(_has_devices)
-        for each in found:
-            if (identifier := each.meta.id) not in self._counted:
+        for stored_task in found:
+            if (identifier := stored_task.meta.id) not in self._counted:
                 self._counted.add(identifier)
-                yield each, []
+                yield stored_task, []
 
     def _ordinary(self, service_id: str) -> Iterator[Related]:
-        rows, told = self.scheduler.hosts.index, self._counted
+        rows = self.scheduler.hosts.index
+        told = self._counted
         for places in self._table.derived(OrdinaryTaskIndex).places.get(service_id, {}).values():
             ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in told and node_id in rows]
             if ids and (first := self._table.get(ids[0])) is not None:
@@ -224,7 +235,7 @@ def _unusual(task: Task) -> tuple[str, ...]:
 def _keeps_away(task: Task) -> list[Name]:
     if not spec_of(task).HasField("placement") or not wanted(task) or not assigned(task):
         return []
-    return [name_in_app(task, affinity.service) for affinity in guarding(task)]
+    return [name_in_app(task, affinity.service) for affinity in anti_affinities(task)]
 
 
 def _ports(task: Task) -> list[tuple[str, int]]:

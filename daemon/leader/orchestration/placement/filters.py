@@ -26,7 +26,7 @@ from daemon.state.tenants import host_refusal, name_for
 from net.features import HOST_NETWORK, SCTP
 from proto import objects_pb2 as objects
 from proto.rules.container_rules import RUNC, UNCONFINED
-from proto.rules.device_rules import request_words
+from proto.rules.device_rules import format_device_request
 from runtime.features import APPARMOR, USER_NAMESPACES
 from spec.formatting import bytes_text, cpu_text, names_text
 
@@ -73,12 +73,12 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     elif node.availability == objects.AVAILABILITY_DRAINING:
         found.append(state_refusal("draining", "`fairway host activate {host}`"))
     for kind in blocking_conditions(node):
-        words, remedy = BLOCKING[kind]
-        found.append(Refusal(kind, *_has(words), remedy))
+        reason, remedy = BLOCKING[kind]
+        found.append(Refusal(kind, *_has(reason), remedy))
     missing = node.description.missing_features
     if missing:
-        words = ", ".join(missing)
-        found.append(Refusal(f"lacks {words}", f"lacks {words}", f"lack {words}", f"give {{host}} {words}"))
+        reason = ", ".join(missing)
+        found.append(Refusal(f"lacks {reason}", f"lacks {reason}", f"lack {reason}", f"give {{host}} {reason}"))
     return tuple(found)
 
 
@@ -90,16 +90,16 @@ def fixed_filters(
     filters = [_constraint_filter(hosts, constraint) for constraint in wanted]
     column, values = hosts.column("availability", availability_refusals)
     occurring = {refusal for refusals in values for refusal in refusals}
-    for refusal in sorted(occurring, key=lambda one: (AVAILABILITY_ORDER.get(one.kind, 9), one.kind)):
+    for refusal in sorted(occurring, key=lambda refusal: (AVAILABILITY_ORDER.get(refusal.kind, 9), refusal.kind)):
         has = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
         filters.append(Filter(refusal, has[column]))
     for need in needs:
-        column, lacking = hosts.column(f"lacks {need}", partial(_lacks, need))
-        if True in lacking:
-            filters.append(Filter(LACKING[need], column == lacking.index(True)))
+        column, is_missing = hosts.column(f"lacks {need}", partial(_lacks, need))
+        if True in is_missing:
+            filters.append(Filter(LACKING[need], column == is_missing.index(True)))
     if image.architecture:
         filters += _architecture_filters(hosts, image.architecture)
-    return [one for one in filters if one.refuses.any()]
+    return [host_filter for host_filter in filters if host_filter.refuses.any()]
 
 
 def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
@@ -116,8 +116,8 @@ def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
     for port in ports:
         column, listening = hosts.column(("listens", port), partial(_listens, port))
         if True in listening:
-            words = f"port {port_text(port)} in use by a program of the host"
-            refusal = Refusal(words, *_has(words), f"stop what listens on {port_text(port)} on {{host}}")
+            reason = f"port {port_text(port)} in use by a program of the host"
+            refusal = Refusal(reason, *_has(reason), f"stop what listens on {port_text(port)} on {{host}}")
             filters.append(Filter(refusal, column == listening.index(True)))
     return filters
 
@@ -149,19 +149,19 @@ def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequen
     for port in ports:
         taken = np.zeros(hosts.count, dtype=np.bool_)
         taken[hosts.hosts_with(port)] = True
-        words = f"port {port_text(port)} taken by another task"
+        reason = f"port {port_text(port)} taken by another task"
         remedy = f"stop the task on {{host}} that publishes {port_text(port)}, or publish another port"
-        yield Filter(Refusal(words, *_has(words), remedy, hindrance=PORT_TAKEN), taken, room=True)
+        yield Filter(Refusal(reason, *_has(reason), remedy, hindrance=PORT_TAKEN), taken, room=True)
     if memory_bytes:
         free = hosts.memory_free_bytes
-        words = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
+        reason = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
         remedy = f"have {bytes_text(memory_bytes)} of memory free on {{host}}, or reserve less"
-        yield Filter(Refusal("memory", *_has(words), remedy), free < memory_bytes, free, room=True)
+        yield Filter(Refusal("memory", *_has(reason), remedy), free < memory_bytes, free, room=True)
     if cpu_millis:
         free = hosts.cpu_free_millis
-        words = f"less than {cpu_text(cpu_millis)} left to reserve"
+        reason = f"less than {cpu_text(cpu_millis)} left to reserve"
         remedy = f"have {cpu_text(cpu_millis)} free on {{host}}, or reserve less"
-        yield Filter(Refusal("cpu", *_has(words), remedy), free < cpu_millis, free, room=True)
+        yield Filter(Refusal("cpu", *_has(reason), remedy), free < cpu_millis, free, room=True)
     remedy = "stop tasks on {host}, or add a host"
     full = hosts.addresses_free <= 0
     yield Filter(Refusal("address", *_has("no address left for another task"), remedy), full, room=True)
@@ -174,14 +174,14 @@ def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
         return "no host fits: the cluster has none", ()
     left = np.ones(hosts.count, dtype=np.bool_)
     groups: dict[str, tuple[Refusal, Flags, int | None]] = {}
-    for one in filters:
-        here = one.refuses & left
+    for host_filter in filters:
+        here = host_filter.refuses & left
         if not here.any():
             continue
         left &= ~here
-        best = None if one.free is None else max(int(one.free[here].max()), 0)
-        _, before, _ = groups.get(one.refusal.kind, (one.refusal, here, None))
-        groups[one.refusal.kind] = (one.refusal, here | before, best)
+        best = None if host_filter.free is None else max(int(host_filter.free[here].max()), 0)
+        _, before, _ = groups.get(host_filter.refusal.kind, (host_filter.refusal, here, None))
+        groups[host_filter.refusal.kind] = (host_filter.refusal, here | before, best)
     parts = []
     for kind, (refusal, here, best) in groups.items():
         count = int(here.sum())
@@ -212,13 +212,13 @@ def _architecture_filters(hosts: Hosts, needs: str) -> Iterator[Filter]:
     column, values = hosts.column("architecture", lambda node: node.description.architecture)
     for number, has in enumerate(values):
         if has and has != needs:
-            words = f"the architecture {has} (the image is for {needs})"
-            refusal = Refusal(f"architecture {has}", *_has(words), f"load an image for {has}")
+            reason = f"the architecture {has} (the image is for {needs})"
+            refusal = Refusal(f"architecture {has}", *_has(reason), f"load an image for {has}")
             yield Filter(refusal, column == number)
 
 
-def _has(words: str) -> tuple[str, str]:
-    return f"has {words}", f"have {words}"
+def _has(reason: str) -> tuple[str, str]:
+    return f"has {reason}", f"have {reason}"
 
 
 def _listens(port: HostPort, node: objects.Node) -> bool:
@@ -262,21 +262,21 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
     by_kind: dict[str, list[int]] = {}
     for number, request in enumerate(requests):
         by_kind.setdefault(request.kind, []).append(number)
-    lacking = np.zeros(hosts.count, dtype=np.bool_)
+    is_missing = np.zeros(hosts.count, dtype=np.bool_)
     for numbers in by_kind.values():
         of_kind = [requests[number] for number in numbers]
-        lacks = _lacking(hosts, of_kind)
+        lacks = _hosts_lacking_devices(hosts, of_kind)
         yield _filter(of_kind, lacks)
-        lacking |= lacks
+        is_missing |= lacks
     if len(by_kind) > 1:  # devices of two kinds may be the same thing
-        together = _lacking(hosts, requests) & ~lacking
+        together = _hosts_lacking_devices(hosts, requests) & ~is_missing
         yield _filter(requests, together)
-        lacking |= together
+        is_missing |= together
     held = np.zeros(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
-        held[row] = not lacking[row] and hosts.devices.allot(row, requests) is None
-    words = f"have {_asked(requests)} left, as tasks hold them"
-    refusal = Refusal("devices held", f"does not {words}", f"do not {words}", _REMEDY, hindrance=DEVICES_HELD)
+        held[row] = not is_missing[row] and hosts.devices.allot(row, requests) is None
+    reason = f"have {_format_requests(requests)} left, as tasks hold them"
+    refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _REMEDY, hindrance=DEVICES_HELD)
     yield Filter(refusal, held, room=True, told=lambda row: _with_holders(hosts, row, requests, refusal, tenant))
 
 
@@ -284,20 +284,22 @@ _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
 
 
 def _filter(requests: Requests, lacks: Flags) -> Filter:
-    words = f"have {_asked(requests)}"
+    reason = f"have {_format_requests(requests)}"
     remedy = "give {host} such a device with a CDI specification (`fairway host show {host}` lists those it has)"
-    return Filter(Refusal(f"devices {_asked(requests)}", f"does not {words}", f"do not {words}", remedy), lacks)
+    return Filter(
+        Refusal(f"devices {_format_requests(requests)}", f"does not {reason}", f"do not {reason}", remedy), lacks
+    )
 
 
-def _lacking(hosts: Hosts, requests: Requests) -> Flags:
+def _hosts_lacking_devices(hosts: Hosts, requests: Requests) -> Flags:
     lacks = np.ones(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
         lacks[row] = not hosts.devices.possible(row, requests)
     return lacks
 
 
-def _asked(requests: Requests) -> str:
-    return " and ".join(dict.fromkeys(request_words(request) for request in requests))
+def _format_requests(requests: Requests) -> str:
+    return " and ".join(dict.fromkeys(format_device_request(request) for request in requests))
 
 
 def _with_holders(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
@@ -307,8 +309,8 @@ def _with_holders(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, 
         for name, holders in hosts.devices.holders_of(row, requests)
     ]
     more = [f"{len(found) - DEVICES_SHOWN_MAX} more"] if len(found) > DEVICES_SHOWN_MAX else []
-    words = f"{refusal.verb_one}: {', '.join(found[:DEVICES_SHOWN_MAX] + more)}"
-    return replace(refusal, verb_one=words)
+    reason = f"{refusal.verb_one}: {', '.join(found[:DEVICES_SHOWN_MAX] + more)}"
+    return replace(refusal, verb_one=reason)
 
 
 # Which hosts lack the runtime that a task asks for by name.
@@ -321,9 +323,9 @@ def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[
         return
     column, has = hosts.column(f"runtime {wanted}", lambda node: wanted in (node.description.runtimes or (RUNC,)))
     if False in has:
-        words = f"no runtime {wanted}"
+        reason = f"no runtime {wanted}"
         remedy = f"install {wanted} on {{host}}, and name it in containerd.runtimes of its fairwayd.toml"
-        yield Filter(Refusal(words, f"has {words}", f"have {words}", remedy), column == has.index(False))
+        yield Filter(Refusal(reason, f"has {reason}", f"have {reason}", remedy), column == has.index(False))
 
 
 # Which hosts do not allow what a task asks of them.
@@ -336,11 +338,13 @@ def permission_filters(
     asked = required_access(spec_of(task).container)
     if not asked:
         return
-    asker = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
-    key = (*asked, asker, *(each.SerializeToString(deterministic=True) for each in permissions))
-    column, lacking = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, asker, permissions)))
-    for ask in dict.fromkeys(ask for refused in lacking for ask in asked if ask in refused):
-        refuses = np.array([ask in refused for refused in lacking], dtype=np.bool_)[column]
-        words = f"let it {ask.words}"
-        remedy = f"`{ask.command(asker, '{host}')}`"
-        yield Filter(Refusal(words, f"does not {words}", f"do not {words}", remedy), refuses)
+    requester = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
+    key = (*asked, requester, *(permission.SerializeToString(deterministic=True) for permission in permissions))
+    column, is_missing = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, requester, permissions)))
+    for access in dict.fromkeys(
+        host_access for refused in is_missing for host_access in asked if host_access in refused
+    ):
+        refuses = np.array([access in refused for refused in is_missing], dtype=np.bool_)[column]
+        reason = f"let it {access.description}"
+        remedy = f"`{access.command(requester, '{host}')}`"
+        yield Filter(Refusal(reason, f"does not {reason}", f"do not {reason}", remedy), refuses)

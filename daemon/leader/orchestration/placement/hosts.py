@@ -38,7 +38,8 @@ class Hosts:
 
     def __init__(self, table: HostTable) -> None:
         self._table = table
-        self.nodes, self.index = table.nodes, table.index
+        self.nodes = table.nodes
+        self.index = table.index
         self.count = len(self.nodes)
         self.cpu_millis = self.amounts("CPU", lambda node: node.description.cpu_millis)
         self.memory_bytes = self.amounts("memory", lambda node: node.description.memory_bytes)
@@ -85,11 +86,11 @@ class Hosts:
 
     def count_port(self, host: int, port: HostPort) -> int:
         """Returns how many ports published on that row equal or clash with this one."""
-        return sum(rows[host] for rows in self._clashing(port))
+        return sum(rows[host] for rows in self._clashing_rows(port))
 
     def hosts_with(self, port: HostPort) -> list[int]:
         """Returns the rows where the port is taken."""
-        return list(chain.from_iterable(self._clashing(port)))
+        return list(chain.from_iterable(self._clashing_rows(port)))
 
     def load(self, hosts: Numbers, cpu_millis: int, memory_bytes: int) -> Numbers:
         """Returns the reserved share of CPU or memory, whichever is larger, with this task added, in millionths."""
@@ -119,7 +120,7 @@ class Hosts:
 
         def make() -> tuple[Numbers, Sequence[V]]:
             numbers: dict[V, int] = {}
-            column = self._numbers(numbers.setdefault(each, len(numbers)) for each in self._table.values(key, of))
+            column = self._numbers(numbers.setdefault(value, len(numbers)) for value in self._table.values(key, of))
             return column, list(numbers)
 
         return self._table.once(key, make)
@@ -129,7 +130,7 @@ class Hosts:
 
         def make() -> Flags:
             column, values = self.column(constraint.key, lambda node: values_of(constraint.key, node))
-            return np.array([constraint.accepts(one) for one in values], dtype=np.bool_)[column]
+            return np.array([constraint.accepts(value) for value in values], dtype=np.bool_)[column]
 
         return self._table.once(constraint, make)
 
@@ -138,7 +139,7 @@ class Hosts:
 
         def make() -> tuple[objects.Image, Numbers | None]:  # the image is kept, so that no other gets its identity
             absent = np.ones(self.count, dtype=np.int64)
-            absent[[self.index[each] for each in image.node_ids if each in self.index]] = 0
+            absent[[self.index[node_id] for node_id in image.node_ids if node_id in self.index]] = 0
             return image, absent if 0 < absent.sum() < self.count else None
 
         return self._table.once(("image", id(image)), make)[1] if image.node_ids else None
@@ -172,7 +173,7 @@ class Hosts:
         memory = self.memory_bytes.item(host) - self.memory_free_bytes.item(host) + memory_bytes
         return cpu / self._cpu_divisor.item(host), memory / self._memory_divisor.item(host)
 
-    def _clashing(self, port: HostPort) -> list[Counter[int]]:
+    def _clashing_rows(self, port: HostPort) -> list[Counter[int]]:
         return [rows for taken, rows in self._ports.get(port[:2], {}).items() if clash(port, taken)]
 
     def _offers(self) -> dict[int, Offer]:
@@ -212,7 +213,8 @@ class ServiceTasks:
         """Does `add` for each (slot, host), much faster."""
         if not places:
             return
-        hosts, of_new_slots = [host for _, host in places], []
+        hosts = [host for _, host in places]
+        of_new_slots = []
         for slot, host in places:
             rows = self._hosts_of_slot.setdefault(slot, [])
             if host not in rows:

@@ -13,7 +13,13 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import chain
 
-from daemon.leader.orchestration.placement.candidate import assign, begins_afresh, candidate_of, ignores_slots, unplaced
+from daemon.leader.orchestration.placement.candidate import (
+    assign,
+    begins_afresh,
+    candidate_of,
+    ignores_slots,
+    unplaced_volumes,
+)
 from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.pending import Queue
 from daemon.leader.orchestration.placement.preemption import Preemption, PreemptionPlan, Spare
@@ -56,7 +62,9 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
     turns = PlacementPass(draft, nodes)
     if turns.first is None:
         return False
-    starts, weight, service_ids = _StartLimiter(draft, turns), 0, set()
+    starts = _StartLimiter(draft, turns)
+    weight = 0
+    service_ids = set()
     for unit in turns.in_turn():
         if weight >= PASS_WEIGHT_MAX:
             return True
@@ -85,7 +93,7 @@ def _place_unit(draft: Draft, turns: PlacementPass, starts: _StartLimiter, unit:
     else:
         draft.wake_at(draft.now_unix_ms + TURN_MS)
         found = Attempt(reasons=_reasons(unit, first, _NOT_YET))
-        turns.queue.pass_over(first.service_id, lambda each: each.reason == (_NOT_YET, ()))
+        turns.queue.pass_over(first.service_id, lambda candidate: candidate.reason == (_NOT_YET, ()))
     starts.count(first.meta.tenant, len(found.placed))
     return len(unit.tasks) * (TASK_WEIGHT if found.placed else 1) if found.into(draft, turns.precedences) else 0
 
@@ -96,7 +104,7 @@ class _StartLimiter:
     def __init__(self, draft: Draft, turns: PlacementPass) -> None:
         self._draft = draft
         self._max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
-        self._uncounted = turns.census.where(_starting)
+        self._uncounted = turns.census.where(_is_starting)
         self._counts: Counter[str] = Counter()
 
     def allow(self, tenant: str) -> bool:
@@ -135,7 +143,8 @@ class Attempt:
             if task is None or (reason, [*self.hindrances]) == (task.status.message, [*task.status.hindrances]):
                 continue
             status = draft.edit(task).status
-            status.message, status.hindrances[:] = reason, self.hindrances
+            status.message = reason
+            status.hindrances[:] = self.hindrances
             changes = True
         return changes
 
@@ -183,29 +192,33 @@ class PlacementPass:
     def _in_the_way(self) -> Iterator[objects.Task]:
         """Yields the tasks that are ending anyway, and those of lower priority than the first unit."""
         assert self.first is not None
-        table, highest = self._draft.store.table(objects.Service), self.first.precedence.priority
+        table = self._draft.store.table(objects.Service)
+        highest = self.first.precedence.priority
         lower: dict[str, None] = {}
         for key in table.group_keys(_priority):
             services = table.grouped(_priority, key)
             if self.precedences.of_service(services[0]).priority < highest:
-                lower.update(dict.fromkeys(each.meta.id for each in services))
+                lower.update(dict.fromkeys(service.meta.id for service in services))
         lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # a rollback may change its priority
         yield from self.census.of_services(lower)
-        yield from (task for task in self.census.where(_ending) if task.service_id not in lower)
+        yield from (task for task in self.census.where(_is_ending) if task.service_id not in lower)
 
     def attempt(self, unit: Unit) -> Attempt:
         """Tries to place the unit and reserves its resources; reserves nothing unless the whole unit fits."""
-        before, first = self.mark(), unit.tasks[0]
+        before = self.mark()
+        first = unit.tasks[0]
         key = (first.service_id, first.generation, first.image_digest, first.zone)
         plain = not unit.precedence.group and begins_afresh(self._draft, first)
         if plain and (known := self._refused.get(key)) is not None and known[0] == before:
             return Attempt(reasons={first.meta.id: known[1]}, hindrances=known[2])
         may_preempt = self._preemption.victim_count < VICTIMS_PER_PASS_MAX
         found = Attempt()
-        failed, reason = unit.tasks[0], _too_large(unit)
+        failed = unit.tasks[0]
+        reason = _too_large(unit)
         if not reason:
             for task in unit.tasks:
-                failed, reason = task, self._step(task, found, len(unit.tasks) == 1, may_preempt)
+                failed = task
+                reason = self._step(task, found, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
         if reason and plain and ignores_slots(spec_of(first)):
@@ -218,7 +231,8 @@ class PlacementPass:
                 self._draft.wake_at(self._draft.now_unix_ms)
             return Attempt(reasons=_reasons(unit, failed, reason), hindrances=found.hindrances)
         for room in found.rooms:
-            failed, reason = room.task, _waits(room)
+            failed = room.task
+            reason = _waits(room)
             found.reasons.update(_reasons(unit, failed, reason))
         for room in found.rooms:
             found.reasons[room.task.meta.id] = _waits(room)
@@ -226,7 +240,8 @@ class PlacementPass:
 
     def skip_refused(self, task: objects.Task) -> None:
         """If the task's version was just refused, skips its remaining tasks that already show that reason."""
-        service_id, version = task.service_id, (task.generation, task.image_digest, task.zone)
+        service_id = task.service_id
+        version = (task.generation, task.image_digest, task.zone)
         known = self._refused.get((service_id, *version))
         if known is None or known[0] != self.mark() or self._passed_over.get(service_id) == (version, known[1:]):
             return
@@ -234,7 +249,10 @@ class PlacementPass:
         reason = known[1], tuple(known[2])
         held = self.census.slots_on_hosts(service_id)
         self.queue.pass_over(
-            service_id, lambda each: each.version == version and each.reason == reason and each.slot not in held
+            service_id,
+            lambda candidate: (
+                candidate.version == version and candidate.reason == reason and candidate.slot not in held
+            ),
         )
 
     def reserve_ahead(self, priority: int) -> None:
@@ -248,7 +266,7 @@ class PlacementPass:
 
     def unit_of(self, task: objects.Task) -> Unit | None:
         """Returns the task's unit, or None if the task is not due."""
-        return next((unit for unit in self.units if any(each.meta.id == task.meta.id for each in unit.tasks)), None)
+        return next((unit for unit in self.units if any(member.meta.id == task.meta.id for member in unit.tasks)), None)
 
     def dry_run(self, unit: Unit) -> Attempt:
         """Returns what `attempt` would, but reserves nothing."""
@@ -313,7 +331,7 @@ class PlacementPass:
         """Gets addresses, devices and pool space for the unit before any assignment. Returns what failed and why."""
         volumes: dict[str, list[objects.Volume]] = {}  # by node id
         for number, (candidate, node, _, _) in enumerate(found.placed):
-            if new := unplaced(candidate.volumes):
+            if new := unplaced_volumes(candidate.volumes):
                 volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new]
                 if refusal := self._draft.pools.refusal(node, volumes[node.meta.id]):
                     return candidate.task, f"{node.meta.name} {refusal.verb_one}"
@@ -332,9 +350,9 @@ class PlacementPass:
         tasks = self._draft.tasks_of(service_id)
         ending = (service, *sharing_services(self._draft, service)) if service is not None else ()
         rooms = [
-            budget_status(each, self._draft.tasks_of(each.meta.id), self._nodes).room
-            for each in ending
-            if has_budget(each.spec)
+            budget_status(service, self._draft.tasks_of(service.meta.id), self._nodes).room
+            for service in ending
+            if has_budget(service.spec)
         ]
         if rooms:
             return Spare(min(rooms), True)
@@ -348,21 +366,24 @@ def _priority(service: objects.Service) -> tuple[tuple[str, int]]:
     return ((service.meta.tenant, service.spec.precedence.priority),)
 
 
-def _starting(task: objects.Task) -> bool:
+def _is_starting(task: objects.Task) -> bool:
     return task.status.state < objects.TASK_STATE_RUNNING and assigned(task) and wanted(task)
 
 
-def _ending(task: objects.Task) -> bool:
+def _is_ending(task: objects.Task) -> bool:
     return not gone(task) and (ended(task) or not wanted(task))
 
 
 def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences: Precedences) -> None:
-    priority, own = precedences.priority(task), precedences.priority(victim)
+    priority = precedences.priority(task)
+    own = precedences.priority(victim)
     name = name_for(victim.meta.tenant, task)
     stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {own}")
     edited = draft.edit(victim)
-    edited.preempted.task_id, edited.preempted.task = task.meta.id, name
-    edited.preempted.priority, edited.preempted.own_priority = priority, own
+    edited.preempted.task_id = task.meta.id
+    edited.preempted.task = name
+    edited.preempted.priority = priority
+    edited.preempted.own_priority = own
 
 
 def _too_large(unit: Unit) -> str:

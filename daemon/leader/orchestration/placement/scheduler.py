@@ -101,7 +101,8 @@ class Scheduler:
         """Counts `tasks` on their hosts. `isolated`: the names of isolated tenants. `related` yields the tasks that
         matter to a task, among those that are not in `tasks` but already counted in `nodes` (census.py)."""
         self._related = related
-        self._permissions, self._isolated = permissions, isolated
+        self._permissions = permissions
+        self._isolated = isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
         self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
         self._fixed: dict[tuple[str, int, str, Barred, str], FixedFilters] = {}
@@ -123,7 +124,7 @@ class Scheduler:
             fixed = self._fixed_of(candidate)
         except Refused as error:
             return Placement(None, error.message)
-        best = self._tied_place(candidate.task, fixed, tied) if tied is not None else self._best(candidate, fixed)
+        best = self._tied_place(candidate.task, fixed, tied) if tied is not None else self._best_host(candidate, fixed)
         if best is None:
             return Placement(None, *self._explain(candidate, tied, fixed))
         self.promise(best, candidate.task)
@@ -148,9 +149,11 @@ class Scheduler:
         if len(self._log) == placed_count:
             return
         while len(self._log) > placed_count:
-            host, task = self._log.pop(), self._placed.pop()
+            host = self._log.pop()
+            task = self._placed.pop()
             resources = spec_of(task).resources
-            cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
+            cpu = resources.cpu_reserved_millis
+            memory = resources.memory_reserved_bytes
             self.hosts.remove(host, cpu, memory, self.ports_of(task))
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
@@ -177,7 +180,8 @@ class Scheduler:
 
     def move(self, task: objects.Task, source: int, target: int) -> None:
         """Counts a task that is on one row as being on another one."""
-        resources, ports = spec_of(task).resources, self.ports_of(task)
+        resources = spec_of(task).resources
+        ports = self.ports_of(task)
         amounts = (resources.cpu_reserved_millis, resources.memory_reserved_bytes, ports)
         self.hosts.remove(source, *amounts)
         self.hosts.add(target, *amounts)
@@ -195,9 +199,9 @@ class Scheduler:
         except Refused:
             return fits
         fits[slice(None) if tied is None else tied] = True
-        for one in filters:
-            if with_room or not one.room:
-                fits &= ~one.refuses
+        for host_filter in filters:
+            if with_room or not host_filter.room:
+                fits &= ~host_filter.refuses
         return fits
 
     def examine(
@@ -211,12 +215,12 @@ class Scheduler:
         filters = self._filters(candidate.task, self._fixed_of(candidate))
         found = []
         for host in range(self.hosts.count) if among is None else map(self.hosts.index.__getitem__, among):
-            refusals = list(dict.fromkeys(one.of(host) for one in filters if one.refuses[host]))
+            refusals = list(dict.fromkeys(host_filter.of(host) for host_filter in filters if host_filter.refuses[host]))
             if candidate.node_id and host != tied:
                 refusals.insert(0, Refusal("other", "has a task of its own", "have tasks of their own"))
             elif tied is not None and host != tied:
-                words = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
-                refusals.insert(0, Refusal("volume", f"does {words}", f"do {words}"))
+                reason = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
+                refusals.insert(0, Refusal("volume", f"does {reason}", f"do {reason}"))
             found.append((self.hosts.nodes[host], refusals))
         return found
 
@@ -268,14 +272,16 @@ class Scheduler:
             filters = [*pool_filters(self.hosts, task.meta.tenant)]
             filters += fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(spec_of(task)))
             if spec_of(task).job.once and any(volume.node_id for volume in candidate.volumes):
-                filters = [each for each in filters if each.refusal.kind != DISK]  # it may be there to free space
+                filters = [
+                    placement_filter for placement_filter in filters if placement_filter.refusal.kind != DISK
+                ]  # it may be there to free space
             filters += runtime_filters(self.hosts, spec_of(task).container)
             filters += listener_filters(self.hosts, self.ports_of(task))
             filters += permission_filters(self.hosts, task, self._permissions, task.meta.tenant in self._isolated)
             filters += volume_filters(self.hosts, candidate.barred)
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
-            for one in filters:
-                allowed &= ~one.refuses
+            for host_filter in filters:
+                allowed &= ~host_filter.refuses
             known = self._fixed[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
         return known
 
@@ -285,18 +291,19 @@ class Scheduler:
     def _dynamic_filters(self, task: objects.Task, rules: AffinityRules) -> list[Filter]:
         """Returns the filters that change as other tasks are placed."""
         resources = spec_of(task).resources
-        cpu, memory = resources.cpu_reserved_millis, resources.memory_reserved_bytes
+        cpu = resources.cpu_reserved_millis
+        memory = resources.memory_reserved_bytes
         devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
         return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
 
     def _tied_place(self, task: objects.Task, fixed: FixedFilters, host: int) -> int | None:
         if not fixed.allowed[host] or any(
-            one.refuses[host] for one in self._dynamic_filters(task, self._where.rules(task))
+            host_filter.refuses[host] for host_filter in self._dynamic_filters(task, self._where.rules(task))
         ):
             return None
         return host
 
-    def _best(self, candidate: Candidate, fixed: FixedFilters) -> int | None:
+    def _best_host(self, candidate: Candidate, fixed: FixedFilters) -> int | None:
         task = candidate.task
         resources = spec_of(task).resources
         asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
@@ -344,8 +351,8 @@ class Scheduler:
                 f"{names_text(names, 'volumes')} on {self._node_name(node_id)}"
                 for node_id, names in sorted(by_node.items())
             )
-            *_, other, most = sorted(by_node, key=lambda each: (len(by_node[each]), each))
-            volume = next(each for each in candidate.volumes if each.node_id == other)
+            *_, other, most = sorted(by_node, key=lambda node_id: (len(by_node[node_id]), node_id))
+            volume = next(volume for volume in candidate.volumes if volume.node_id == other)
             move = f"fairway volume move {volume.app}/{volume.meta.name} {self._node_name(most)}"
             return Placement(
                 None, f"its volumes are on different hosts: {where}; bring them together, as with `{move}`"
@@ -363,7 +370,9 @@ class Scheduler:
         task = candidate.task
         if tied is not None:
             name = self.hosts.nodes[tied].meta.name
-            refusal = next(one.of(tied) for one in self._filters(task, fixed) if one.refuses[tied])
+            refusal = next(
+                host_filter.of(tied) for host_filter in self._filters(task, fixed) if host_filter.refuses[tied]
+            )
             hindrances = (refusal.hindrance,) if refusal.hindrance else ()
             if candidate.node_id:
                 return f"{name}, which it is for, {refusal.verb_one}", hindrances
@@ -374,11 +383,11 @@ class Scheduler:
         slot = task.slot if spec_of(task).HasField("placement") else 0  # else all its tasks are refused alike
         version = (task.service_id, task.generation, candidate.image.manifest_digest)
         key = (*version, slot, task.zone, *asked, candidate.barred)
-        placed, said = self._explanations.get(key, (-1, ("", ())))
+        placed, explanation = self._explanations.get(key, (-1, ("", ())))
         if placed != len(self._log):
-            said = explain(self.hosts, self._filters(task, fixed))
-            self._explanations[key] = (len(self._log), said)
-        return said
+            explanation = explain(self.hosts, self._filters(task, fixed))
+            self._explanations[key] = (len(self._log), explanation)
+        return explanation
 
     def _volumes_text(self, candidate: Candidate) -> str:
         return names_text([volume.meta.name for volume in candidate.volumes if volume.node_id], "volumes")

@@ -20,11 +20,13 @@ class TaskLocations:
         self._hosts = hosts
         self._outdated = outdated
         self._services: dict[str, ServiceTasks] = {}
-        self._uncounted: dict[str, list[tuple[int, int]]] = {}  # slot and host, of services nobody asked for as yet
+        self._uncounted: dict[
+            str, list[tuple[int, int]]
+        ] = {}  # slot and host, of services that nobody has asked for yet
         self._ids: dict[Name, str] = {}
         self._asked_for: set[Name] = set()  # by the rules of others
         self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], ReverseAntiAffinity]] = {}
-        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were looked at for guards
+        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were checked for guards
 
     def add(self, host: int, task: objects.Task) -> None:
         """Counts a wanted task on that row."""
@@ -42,7 +44,7 @@ class TaskLocations:
             if name in self._asked_for:
                 self._outdated()
             self._ids[name] = service_id
-        for affinity in guarding(task):
+        for affinity in anti_affinities(task):
             guards = self._guards.setdefault(name_in_app(task, affinity.service), {})
             key = (service_id, topology_keys(affinity))
             if key not in guards:
@@ -76,7 +78,7 @@ class TaskLocations:
         return AffinityRules(self._hosts, task, task.slot if own.has_slot(task.slot) else 0, own, find, others)
 
 
-def guarding(task: objects.Task) -> Iterator[objects.Affinity]:
+def anti_affinities(task: objects.Task) -> Iterator[objects.Affinity]:
     """Yields the task's required anti-affinities to other services."""
     for affinity in spec_of(task).placement.affinities:
         if affinity.required and affinity.anti and affinity.service not in ("", task.service):

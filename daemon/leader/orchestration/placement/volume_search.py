@@ -19,7 +19,7 @@ from daemon.state.volumes import uses
 from proto.objects_pb2 import Node, Task, Volume
 from proto.storage_pb2 import VolumeFind
 from spec.formatting import names_text
-from spec.volumes.storage import full_name, kind_words
+from spec.volumes.storage import format_driver, full_name
 from spec.volumes.trash import in_trash
 
 
@@ -53,7 +53,7 @@ def _newest(volume: Volume, finds: Mapping[str, VolumeFind]) -> str | None:
 def _may_have_taken_over(volume: Volume) -> set[str]:
     """Returns the hosts that must report first: after a failover the old host still has data, so the first data
     found need not be the newest."""
-    return {volume.node_id, *(each.node_id for each in volume.copies)} if volume.storage.copies else set()
+    return {volume.node_id, *(copy.node_id for copy in volume.copies)} if volume.storage.copies else set()
 
 
 def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> None:
@@ -80,7 +80,7 @@ def take_found(draft: Draft, volume: Volume, node: Node) -> None:
         volume.node_id = node.meta.id
         return
     if find.HasField("storage"):
-        if kind_words(find.storage) != kind_words(volume.storage):  # it was converted
+        if format_driver(find.storage) != format_driver(volume.storage):  # it was converted
             volume.storage.CopyFrom(find.storage)
             for name in ("copies", "snapshots", "replaced", "conversion"):
                 volume.ClearField(name)
@@ -100,14 +100,16 @@ def _end(volume: Volume) -> None:
 
 def stop_users(draft: Draft, volume: Volume, why: str) -> None:
     """Replaces the tasks that use the volume on its current host."""
-    for stored in draft.store.table(Task).by("node", volume.node_id) if volume.node_id else ():
-        if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
-            stop_and_replace(draft, task, why)
+    if volume.node_id:
+        for stored in draft.store.table(Task).by("node", volume.node_id):
+            if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
+                stop_and_replace(draft, task, why)
 
 
 def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
     """Returns the sentences that `volume why` prints about the search."""
-    name, finds = full_name(volume), volume.search.finds
+    name = full_name(volume)
+    finds = volume.search.finds
     lines = []
     if silent := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):
         lines.append(
@@ -116,7 +118,7 @@ def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
         )
     lines += [
         f"{host} has data that may be out of date. To use them: fairway volume move {name} {host} --force"
-        for host in sorted(nodes[each].meta.name for each in finds if each in nodes and finds[each].kind)
+        for host in sorted(nodes[node_id].meta.name for node_id in finds if node_id in nodes and finds[node_id].kind)
     ]
     if volume.failover.kept_as:
         lines.append(

@@ -67,12 +67,13 @@ class Decision:
     message: str
 
 
-def needed(values: Sequence[float | None], target: float) -> int | None:
+def needed_replicas(values: Sequence[float | None], target: float) -> int | None:
     """Returns the number of tasks that a load needs, or None if it is unknown. `values` has one entry per slot."""
     known = [value for value in values if value is not None]
     if not known or target <= 0:
         return None
-    present, total = len(values), sum(known)
+    present = len(values)
+    total = sum(known)
     if total > present * target * (1 + TOLERANCE):
         return math.ceil(total / target - _ROUNDING)
     total += (present - len(known)) * target
@@ -83,24 +84,26 @@ def needed(values: Sequence[float | None], target: float) -> int | None:
 
 def ask(loads: Sequence[Load], present: int) -> Recommendation:
     """Returns the recommendation of all metrics together. If one is unknown, it is never below the current count."""
-    found = [(needed(load.values, load.measure.target), load) for load in loads]
+    found = [(needed_replicas(load.values, load.measure.target), load) for load in loads]
     known = [(tasks, load) for tasks, load in found if tasks is not None]
     if not known:
         problem = next((load.problem for load in loads if load.problem), "")
         return Recommendation(None, "no load of its tasks is known" + (f": {problem}" if problem else ""))
-    tasks, load = max(known, key=lambda each: each[0])
+    tasks, load = max(known, key=lambda item: item[0])
     if len(known) < len(found):
         unknown = next(load for tasks, load in found if tasks is None)
         if tasks < present:
             why = f": {unknown.problem}" if unknown.problem else ""
             return Recommendation(present, f"no value of {unknown.measure.what} is known{why}, so no tasks are removed")
-    return Recommendation(tasks, _because(load))
+    return Recommendation(tasks, _describe_load(load))
 
 
 def decide(service: objects.Service, asked: Recommendation, history: History, now_ms: int) -> Decision:
     """Returns how many replicas the service should have now. `asked` is the newest entry of `history`."""
-    scale, present = service.spec.autoscale, service.spec.replicas
-    low, high = max(scale.replicas_min, 1), max(scale.replicas_max, 1)
+    scale = service.spec.autoscale
+    present = service.spec.replicas
+    low = max(scale.replicas_min, 1)
+    high = max(scale.replicas_max, 1)
     if not low <= present <= high:
         wanted = min(max(present, low), high)
         return Decision(wanted, Autoscaling.STATE_SCALED, f"its file allows {low} to {high}")
@@ -116,7 +119,7 @@ def decide(service: objects.Service, asked: Recommendation, history: History, no
         rest = f"it waits until that has been so for {duration_text(scale.up_stabilisation_ms)}"
         return Decision(present, Autoscaling.STATE_WAITING, f"{because}; {rest}")
     if wanted < present:
-        if rolling(service):
+        if is_rolling_out(service):
             return Decision(present, Autoscaling.STATE_HELD, f"{because}; not during a rollout")
         window_ms = scale.stabilisation_ms or STABILISATION_MS_DEFAULT
         wanted = min(max(history.within(now_ms, window_ms, present, max), low), present)
@@ -131,7 +134,7 @@ def decide(service: objects.Service, asked: Recommendation, history: History, no
     return Decision(present, Autoscaling.STATE_STEADY, asked.because)
 
 
-def rolling(service: objects.Service) -> bool:
+def is_rolling_out(service: objects.Service) -> bool:
     """Returns whether a rollout of the service is in progress or stopped halfway."""
     if service.HasField("traffic"):
         return True
@@ -153,12 +156,16 @@ def apply_decision(
             return None
     after = deepcopy(service)
     note = after.autoscaling
-    note.state, note.message, note.looked_unix_ms = decision.state, decision.message, now_ms
+    note.state = decision.state
+    note.message = decision.message
+    note.looked_unix_ms = now_ms
     del note.loads[:]
     note.loads.extend(format_loads(loads))
     if decision.replicas != service.spec.replicas:
-        note.replicas_before, note.replicas_after = service.spec.replicas, decision.replicas
-        note.changed_unix_ms, note.changed_message = now_ms, decision.message
+        note.replicas_before = service.spec.replicas
+        note.replicas_after = decision.replicas
+        note.changed_unix_ms = now_ms
+        note.changed_message = decision.message
         after.spec.replicas = decision.replicas
     return after
 
@@ -168,8 +175,8 @@ def format_loads(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
     return [
         objects.LoadMeasured(
             what=load.measure.what,
-            of_task="" if load.average is None else load.measure.words(load.average),
-            target=load.measure.words(load.measure.target),
+            of_task="" if load.average is None else load.measure.format_value(load.average),
+            target=load.measure.format_value(load.measure.target),
             percent=0 if load.average is None else _percent(load),
         )
         for load in loads
@@ -186,10 +193,10 @@ def _percent(load: Load) -> int:
     return min(round(100 * average / load.measure.target), 1_000_000)
 
 
-def _because(load: Load) -> str:
+def _describe_load(load: Load) -> str:
     average = load.average or 0.0
     known = sum(value is not None for value in load.values)
-    words = load.measure.words
-    text = f"{load.measure.what} of a task is {words(average)}"
-    text += f", {_percent(load)}% of the target {words(load.measure.target)}"
+    format_value = load.measure.format_value
+    text = f"{load.measure.what} of a task is {format_value(average)}"
+    text += f", {_percent(load)}% of the target {format_value(load.measure.target)}"
     return text if known == len(load.values) else f"{text} (known of {known} of {len(load.values)})"

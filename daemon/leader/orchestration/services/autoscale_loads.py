@@ -29,7 +29,7 @@ class Measure:
     what: str
     target: float
     read: Read
-    words: Callable[[float], str]
+    format_value: Callable[[float], str]
     metric: objects.ScrapedMetric | None = None  # set for a scraped metric
 
 
@@ -59,11 +59,13 @@ class LoadSmoother:
         elapsed_s = 0.0 if self._at_s is None else max(now_s - self._at_s, 0.0)
         self._at_s = now_s
         weight = 1.0 - math.exp(-elapsed_s / SMOOTHING_S)
-        self._values = {task_id: _mixed(self._values.get(task_id), load, weight) for task_id, load in loads.items()}
+        self._values = {
+            task_id: _blend_loads(self._values.get(task_id), load, weight) for task_id, load in loads.items()
+        }
         return self._values
 
 
-def _mixed(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
+def _blend_loads(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
     if before is None:
         return now
     mixed = deepcopy(now)
@@ -78,7 +80,8 @@ def _mixed(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
 
 def measures_of(spec: objects.ServiceSpec) -> list[Measure]:
     """Returns all metrics that the service is scaled by."""
-    scale, resources = spec.autoscale, spec.resources
+    scale = spec.autoscale
+    resources = spec.resources
     found = []
     cpu_millis = resources.cpu_reserved_millis or resources.cpu_limit_millis
     if scale.cpu_percent and cpu_millis:

@@ -20,16 +20,16 @@ from spec.rollout import MILLION
 
 
 def value_in(load: TaskLoad, metric: objects.ScrapedMetric) -> float | None:
-    found = _scraped(load.scraped, metric_key(metric))
+    found = _scraped_value(load.scraped, metric_key(metric))
     return found.value if found is not None and found.known and math.isfinite(found.value) else None
 
 
 def problem_in(load: TaskLoad, metric: objects.ScrapedMetric) -> str:
-    found = _scraped(load.scraped, metric_key(metric))
+    found = _scraped_value(load.scraped, metric_key(metric))
     return found.problem if found is not None else ""
 
 
-def _scraped(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
+def _scraped_value(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
     return next((value for value in values if value.metric == key), None)
 
 
@@ -51,9 +51,10 @@ def evaluate_canary(
     if not values or len(values) < len(fresh):
         return _unknown(known, check.metric, f"{name} is known of {len(values)} of {len(fresh)} new tasks")
     if not check.HasField("of"):
-        average, most = sum(values) / len(values), check.max_millionths / MILLION
-        words = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
-        return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, words)
+        average = sum(values) / len(values)
+        most = check.max_millionths / MILLION
+        message = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
+        return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, message)
     wholes = [value for load in known if (value := value_in(load, check.of)) is not None]
     if len(wholes) < len(fresh):
         return _unknown(known, check.of, f"{check.of.name} is known of {len(wholes)} of {len(fresh)} new tasks")
@@ -62,13 +63,13 @@ def evaluate_canary(
             objects.CHECK_STATE_UNSPECIFIED, f"{check.of.name} of the new tasks is 0: they have nothing to do"
         )
     share = sum(values) / sum(wholes)
-    words = f"{name} of the new tasks is {100 * share:.3g}% of {check.of.name}"
-    words += f", and may be {100 * check.max_millionths / MILLION:.3g}%"
+    message = f"{name} of the new tasks is {100 * share:.3g}% of {check.of.name}"
+    message += f", and may be {100 * check.max_millionths / MILLION:.3g}%"
     return CanaryVerdict(
-        objects.CHECK_STATE_BAD if share * MILLION > check.max_millionths else objects.CHECK_STATE_GOOD, words
+        objects.CHECK_STATE_BAD if share * MILLION > check.max_millionths else objects.CHECK_STATE_GOOD, message
     )
 
 
-def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, words: str) -> CanaryVerdict:
+def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, message: str) -> CanaryVerdict:
     problem = next((found for load in known if (found := problem_in(load, metric))), "")
-    return CanaryVerdict(objects.CHECK_STATE_UNSPECIFIED, words + (f": {problem}" if problem else ""))
+    return CanaryVerdict(objects.CHECK_STATE_UNSPECIFIED, message + (f": {problem}" if problem else ""))

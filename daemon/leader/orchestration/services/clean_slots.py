@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Generic, NamedTuple, TypeVar
 
-from daemon.leader.orchestration.services.job_runs import completed, going
+from daemon.leader.orchestration.services.job_runs import active_runs, completed
 from daemon.state.companions import is_companion
-from daemon.state.constraint_violations import misplaced
+from daemon.state.constraint_violations import misplaced_tasks
 from daemon.state.draft import Draft, slot_of
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX
@@ -28,7 +28,7 @@ R = TypeVar("R")
 TASKS_MIN: float = 200  # a service with fewer tasks is always planned in full
 
 
-class Serving(NamedTuple):
+class ServingTask(NamedTuple):
     """Holds the task of a clean slot, with the fields that every pass reads."""
 
     task: objects.Task
@@ -66,11 +66,12 @@ class _CleanSlotIndex(Generic[R]):
         self._services: dict[str, SlotPartition[R]] = {}
 
     def change(self, identifier: str, before: objects.Task | None, after: objects.Task | None) -> None:
-        for task in (before, after) if self._services else ():
-            if task is not None and (known := self._services.get(task.service_id)) is not None:
-                known.mark_dirty([task.slot])
-                if not known.clean:
-                    del self._services[task.service_id]
+        if self._services:
+            for task in (before, after):
+                if task is not None and (known := self._services.get(task.service_id)) is not None:
+                    known.mark_dirty([task.slot])
+                    if not known.clean:
+                        del self._services[task.service_id]
 
     def of(self, table: Table[objects.Task], service_id: str) -> SlotPartition[R]:
         known = self._services.get(service_id) or SlotPartition(
@@ -89,34 +90,47 @@ class _CleanSlotIndex(Generic[R]):
 
 def partition_replicas(
     draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]
-) -> SlotPartition[Serving] | None:
+) -> SlotPartition[ServingTask] | None:
     """Returns the service's slots split into clean and others, or None if all must be planned."""
     if (
         is_companion(service.spec)
         or service.spec.zones.slots
-        or (found := _partition(draft, service, _serving)) is None
+        or (found := _partition(draft, service, _serving_task)) is None
     ):
         return None
-    hosts, now_unix_ms = draft.store.table(objects.Node), draft.now_unix_ms
+    hosts = draft.store.table(objects.Node)
+    now_unix_ms = draft.now_unix_ms
     to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
     in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
-    dirty, doubtful = [], []
-    for slot, each in found.clean.items():
-        if each.settled_at_unix_ms > now_unix_ms or each.node_id in to_leave or each.node_id not in nodes:
+    dirty = []
+    doubtful = []
+    for slot, clean_slot in found.clean.items():
+        if (
+            clean_slot.settled_at_unix_ms > now_unix_ms
+            or clean_slot.node_id in to_leave
+            or clean_slot.node_id not in nodes
+        ):
             dirty.append(slot)
-        elif each.constrained or each.node_id in in_pools:
-            doubtful.append(each.task)
-    found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced(doubtful, nodes))])
+        elif clean_slot.constrained or clean_slot.node_id in in_pools:
+            doubtful.append(clean_slot.task)
+    found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced_tasks(doubtful, nodes))])
     return found
 
 
 def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Completed] | None:
     """Does the same for a job, but only while the latest run alone is active and has the current version."""
-    if [(run.number, run.generation) for run in going(service)] != [(service.run_count, service.generation)]:
+    if [(run.number, run.generation) for run in active_runs(service)] != [(service.run_count, service.generation)]:
         return None
-    if (found := _partition(draft, service, _completed)) is not None:
-        latest, kept = service.run_count, {run.number for run in service.runs}
-        found.mark_dirty([slot for slot, each in found.clean.items() if each.run != latest or not each.runs <= kept])
+    if (found := _partition(draft, service, _completed_slot)) is not None:
+        latest = service.run_count
+        kept = {run.number for run in service.runs}
+        found.mark_dirty(
+            [
+                slot
+                for slot, clean_slot in found.clean.items()
+                if clean_slot.run != latest or not clean_slot.runs <= kept
+            ]
+        )
     return found
 
 
@@ -136,20 +150,20 @@ def _partition(
     return found
 
 
-def _serving(tasks: list[objects.Task]) -> Serving | None:
+def _serving_task(tasks: list[objects.Task]) -> ServingTask | None:
     present = [task for task in tasks if not (is_history(task) and gone(task))]
     if len(present) != 1 or (at_unix_ms := settled_at_unix_ms(task := present[0])) is None:
         return None
     if len(tasks) > 1 + HISTORY_PER_SLOT_MAX or task.status.health == objects.HEALTH_UNHEALTHY:
         return None
-    if task.status.primary or task.hand_over_unix_ms or any(each.status.written and gone(each) for each in tasks):
+    if task.status.primary or task.hand_over_unix_ms or any(task.status.written and gone(task) for task in tasks):
         return None
-    if task.zone or any(each.shares_with or each.HasField("absence") for each in tasks):
+    if task.zone or any(task.shares_with or task.HasField("absence") for task in tasks):
         return None
-    return Serving(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
+    return ServingTask(task, task.generation, task.node_id, at_unix_ms, bool(spec_of(task).constraints))
 
 
-def _completed(tasks: list[objects.Task]) -> Completed | None:
+def _completed_slot(tasks: list[objects.Task]) -> Completed | None:
     if not all(ended(task) and gone(task) and task.run and not task.HasField("absence") for task in tasks):
         return None
     counts = Counter(task.run for task in tasks)

@@ -31,7 +31,7 @@ from spec.tenants import drain_wait_ms
 
 def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Stops the tied tasks of each draining host that has no movable task left."""
-    for node in _draining(draft, nodes):
+    for node in _draining_nodes(draft, nodes):
         if node.availability != objects.AVAILABILITY_DRAINING:
             continue
         tasks = []
@@ -48,7 +48,7 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
                 tied.append(task)
         if not tied:
             continue
-        moving = [each for each in draft.volumes() if each.node_id == node.meta.id and each.HasField("move")]
+        moving = [volume for volume in draft.volumes() if volume.node_id == node.meta.id and volume.HasField("move")]
         # The others stop when most of their data have moved.
         due = {task.meta.id: task for task in tied if not any(uses(task, volume) for volume in moving)}
         for task in sorted(due.values(), key=age_key):
@@ -56,7 +56,10 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
 
 
 def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
-    """A migration counts as such a task too: it leaves by itself, and needs its database until then."""
+    """Returns whether the task can leave the host.
+
+    A migration counts too: it leaves by itself, and needs its database until then.
+    """
     return is_migrating(draft, task) or not (
         waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node)
     )
@@ -65,7 +68,8 @@ def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
 def _stop_tied_task(
     draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node], due_ids: Container[str]
 ) -> None:
-    service, node = draft.get(objects.Service, task.service_id), nodes[task.node_id]
+    service = draft.get(objects.Service, task.service_id)
+    node = nodes[task.node_id]
     if service is None or service.removing or draft.full or waits_in_drain(draft, task, due_ids):
         return
     if may_disrupt(draft, task, nodes):
@@ -75,12 +79,19 @@ def _stop_tied_task(
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     """Stops the tasks of isolated tenants that have held up a drain for too long, whether by a disruption budget or
     by a replacement that never becomes ready."""
-    for node in _draining(draft, nodes) if draft.strictness.isolated else ():
-        began = [each.since_unix_ms for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING]
-        if not any(began):
-            continue
-        for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
-            draft.isolate(stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, began)))
+    if draft.strictness.isolated:
+        for node in _draining_nodes(draft, nodes):
+            began = [
+                cordon.since_unix_ms
+                for cordon in cordons_of(node)
+                if cordon.availability == objects.AVAILABILITY_DRAINING
+            ]
+            if not any(began):
+                continue
+            for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
+                draft.isolate(
+                    stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, began))
+                )
 
 
 def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_ms: int) -> None:
@@ -99,12 +110,12 @@ def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_
         stop_and_replace(draft, task, why, _inherits(task, node))
 
 
-def _draining(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
+def _draining_nodes(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
     return [nodes[node.meta.id] for node in draft.store.table(objects.Node).where(_drains)]
 
 
 def _drains(node: objects.Node) -> bool:
-    asked = (node.availability, *(each.availability for each in cordons_of(node)))
+    asked = (node.availability, *(cordon.availability for cordon in cordons_of(node)))
     return objects.AVAILABILITY_DRAINING in asked and node.state != objects.NODE_STATE_DOWN
 
 
@@ -131,6 +142,6 @@ def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     others = filter(alive, draft.tasks_of(task.service_id, (task.slot,)))
     waiting = [other for other in others if not assigned(other)]
     refused = any(other.status.message and not other.attempt for other in waiting)
-    if refused and any(each.allow_downtime for each in cordons_of(node)):
+    if refused and any(cordon.allow_downtime for cordon in cordons_of(node)):
         return True
     return any(hindered_by(other, reason) for other in waiting for reason in lasting_obstacles(task))

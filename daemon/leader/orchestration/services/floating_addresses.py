@@ -34,8 +34,10 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     The current holder keeps an address while it is fit. Otherwise it goes to the host with the most ready tasks of
     its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal assigns none.
     """
-    of_cluster = {each.ip: each for each in draft.store.table(ClusterAddress) if each.ip}
-    wanted = {} if is_rehearsal(draft.store) else {**_wanted(draft), **{address: [] for address in of_cluster}}
+    of_cluster = {address.ip: address for address in draft.store.table(ClusterAddress) if address.ip}
+    wanted = (
+        {} if is_rehearsal(draft.store) else {**_requested_addresses(draft), **{address: [] for address in of_cluster}}
+    )
     held = {
         lease.meta.name.removeprefix(FLOATING_PREFIX): lease
         for lease in draft.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
@@ -47,16 +49,16 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
 
     def place(address: str) -> None:
         lease = held.get(address)
-        services = list(filter(None, (draft.store.get(objects.Service, each) for each in wanted[address])))
-        routed = any(each.spec.http.routes for each in services)
+        services = list(filter(None, (draft.store.get(objects.Service, service_id) for service_id in wanted[address])))
+        routed = any(service.spec.http.routes for service in services)
         holder = nodes.get(lease.holder_id) if lease is not None else None
         if (own := of_cluster.get(address)) is not None:
             allowed = allowed_hosts(own)
-            in_site = _anywhere if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
+            in_site = _any_node if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
             able = _best_for_cluster(draft, allowed, in_site, holder)
         else:
-            needed = [text for each in services for text in each.spec.constraints]
-            in_site = _site_of(address, holder, nodes, needed) if stretched else _anywhere
+            needed = [text for service in services for text in service.spec.constraints]
+            in_site = _site_of(address, holder, nodes, needed) if stretched else _any_node
             if holder is not None and _may_keep(draft, holder, routed, wanted[address]) and in_site(holder):
                 return
             able = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
@@ -77,7 +79,7 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         draft.isolate(owner_id, place, address)
 
 
-def _anywhere(_node: objects.Node) -> bool:
+def _any_node(_node: objects.Node) -> bool:
     return True
 
 
@@ -88,7 +90,9 @@ def _site_of(
     the same range. Among the sites with a host that meets `needed`, that is the holder's, or else those whose host
     addresses share the longest prefix with it."""
     parsed = constraints.parse_all(needed)
-    hosts = [node for node in nodes.values() if all(each.allows(node) for each in parsed)] or list(nodes.values())
+    hosts = [node for node in nodes.values() if all(constraint.allows(node) for constraint in parsed)] or list(
+        nodes.values()
+    )
     if holder is not None and any(zone_of(node) == zone_of(holder) for node in hosts):
         zones = {zone_of(holder)}
     else:
@@ -129,7 +133,7 @@ def _serves_api(node: objects.Node) -> bool:
     return node.voter and _fit(node, routed=False)
 
 
-def _wanted(draft: Draft) -> dict[str, list[str]]:
+def _requested_addresses(draft: Draft) -> dict[str, list[str]]:
     """Returns the ids of the services that request each address."""
     found: dict[str, list[str]] = {}
     for stored in draft.store.table(objects.Service).where(_asks):
@@ -143,7 +147,10 @@ def _asks(service: objects.Service) -> bool:
 
 
 def _may_keep(draft: Draft, holder: objects.Node, routed: bool, service_ids: list[str]) -> bool:
-    """An unreachable host keeps an address while no other has a ready task for it."""
+    """Returns whether the holder may keep its floating address.
+
+    An unreachable host keeps an address while no other has a ready task for it.
+    """
     return _is_up(holder, routed) and (
         not is_unreachable(holder) or _ready_tasks(draft, service_ids).keys() == {holder.meta.id}
     )

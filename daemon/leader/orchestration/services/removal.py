@@ -34,14 +34,14 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     tasks = draft.tasks_of(service.meta.id)
     lowest = 0
     if is_ordered(service.spec):
-        lowest = max((task.slot for task in tasks if assigned(task) and not _over(draft, task)), default=0)
+        lowest = max((task.slot for task in tasks if assigned(task) and not _is_finished(draft, task)), default=0)
     has_turn = not waits_for_dependants(draft, service, lambda other, _: other.removing)
     for task in tasks:
         if draft.full:
             return
         if (has_turn and task.slot >= lowest) or not assigned(task):
             stop_task(draft, task, "its service is removed")
-        running = running or not _over(draft, task)
+        running = running or not _is_finished(draft, task)
     if running or not has_turn or not trash_with_service(draft, service):
         return
     for task in draft.tasks_of(service.meta.id):
@@ -77,7 +77,7 @@ def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
             break
         app = draft.store.table(objects.App).unique("name", key)
         services = draft.store.table(objects.Service).ids_by("app", key)
-        if app is None or any(draft.get(objects.Service, each) is not None for each in services):
+        if app is None or any(draft.get(objects.Service, service_id) is not None for service_id in services):
             continue
         if not draft.isolate(app.meta.id, _remove_app, draft, app, used):
             staying.add(key)
@@ -91,12 +91,13 @@ def _remove_app(draft: Draft, app: objects.App, used: Callable[[], Collection[st
         return False  # an app that uses them keeps this one
     for network in draft.store.table(objects.Network).by("app", key):
         _remove_network(draft, network)
-    if any(_stays(draft, app, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
+    if any(_is_awaiting_removal(draft, app, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
         return False
     for release in draft.store.table(Release).by("app", key):
         draft.delete(release)
-    for image in draft.store.table(objects.Image).grouped(_app_of_image, key) if app.lifetime_ms else ():
-        draft.delete(image)
+    if app.lifetime_ms:
+        for image in draft.store.table(objects.Image).grouped(_app_of_image, key):
+            draft.delete(image)
     draft.delete(app)
     return True
 
@@ -111,7 +112,7 @@ def _app_of_image(image: objects.Image) -> tuple[AppName, ...]:
     return ((image.meta.tenant, image.app),) if image.app else ()
 
 
-def _stays(draft: Draft, app: objects.App, volume: objects.Volume) -> bool:
+def _is_awaiting_removal(draft: Draft, app: objects.App, volume: objects.Volume) -> bool:
     """Returns whether the volume is still being removed (see `remove_volumes`), or will be when its preview expires."""
     expires = bool(app.lifetime_ms) and not in_trash(volume)
     return (volume.removing or expires) and draft.get(objects.Volume, volume.meta.id) is not None
@@ -149,17 +150,18 @@ def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
     has_services = stays = False
     for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", app))):
         has_services = True
-        for name in (name for spec in _versions(service) for name in _own(spec)):
+        for name in (name for spec in _versions(service) for name in _own_networks(spec)):
             unnamed.pop(name, None)
         if not unnamed:
             break
-    for network in unnamed.values() if has_services else ():
-        tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
-        now = (draft.get(objects.Task, task.meta.id) for task in tasks)
-        if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
-            stays = True
-        else:
-            _remove_network(draft, network)
+    if has_services:
+        for network in unnamed.values():
+            tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
+            now = (draft.get(objects.Task, task.meta.id) for task in tasks)
+            if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
+                stays = True
+            else:
+                _remove_network(draft, network)
     return stays
 
 
@@ -172,12 +174,12 @@ def _versions(service: objects.Service) -> list[objects.ServiceSpec]:
     return [service.spec, *(revision.spec for revision in service.revisions if rollout_unfinished(service))]
 
 
-def _own(spec: objects.ServiceSpec) -> list[str]:
+def _own_networks(spec: objects.ServiceSpec) -> list[str]:
     """Returns the service's networks that belong to its own app."""
     return [name for name in spec.networks if name not in spec.external_networks]
 
 
-def _over(draft: Draft, task: objects.Task) -> bool:
+def _is_finished(draft: Draft, task: objects.Task) -> bool:
     latest = draft.get(objects.Task, task.meta.id)
     if latest is None:
         return True
@@ -197,11 +199,11 @@ Name = tuple[str, str, str]  # tenant, app, name within the app
 
 def remove_volumes(draft: Draft) -> None:
     """Advances the removal of all marked volumes. Hosts report deleted data (daemon/leader/reports/plan.py)."""
-    marked = (each.meta.id for each in draft.store.table(objects.Volume).by("removing", True))
-    removing = [volume for each in marked if (volume := draft.get(objects.Volume, each)) is not None]
+    marked = (volume.meta.id for volume in draft.store.table(objects.Volume).by("removing", True))
+    removing = [volume for volume_id in marked if (volume := draft.get(objects.Volume, volume_id)) is not None]
     if not removing:
         return
-    used, external = _used(draft, {(volume.meta.tenant, volume.app) for volume in removing})
+    used, external = _used_volumes(draft, {(volume.meta.tenant, volume.app) for volume in removing})
     names = {_name(volume) for volume in removing}
 
     def remove(volume: objects.Volume) -> None:
@@ -228,14 +230,19 @@ def remove_volumes(draft: Draft) -> None:
         draft.isolate(volume.meta.id, remove, volume)
 
 
-def _used(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
+def _used_volumes(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
     """Returns the names of the volumes that these apps' services and tasks use, and the ids of all used as external."""
     used: set[Name] = set()
     external: set[str] = set()
-    table, tasks = draft.store.table(objects.Service), draft.store.table(objects.Task)
-    stored = [*table.where(uses_external), *(each for app in apps for each in table.by("app", app))]
-    present = [*tasks.where(_has_external_volumes), *(each for app in apps for each in tasks.by("app", app))]
-    services = [service for each in stored if (service := draft.get(objects.Service, each.meta.id)) is not None]
+    table = draft.store.table(objects.Service)
+    tasks = draft.store.table(objects.Task)
+    stored = [*table.where(uses_external), *(service for app in apps for service in table.by("app", app))]
+    present = [*tasks.where(_has_external_volumes), *(task for app in apps for task in tasks.by("app", app))]
+    services = [
+        service
+        for stored_service in stored
+        if (service := draft.get(objects.Service, stored_service.meta.id)) is not None
+    ]
     users: list[objects.Service | objects.Task] = [*services]
     users += [task for task in present if not gone(task) and not task.fenced]
     for user in users:

@@ -27,7 +27,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.leader.orchestration.placement.devices import has_devices
-from daemon.leader.orchestration.services.clean_slots import Serving, SlotPartition, changed_slots, partition_replicas
+from daemon.leader.orchestration.services.clean_slots import (
+    ServingTask,
+    SlotPartition,
+    changed_slots,
+    partition_replicas,
+)
 from daemon.leader.orchestration.services.companions import (
     follow_owners,
     kept_for_sharers,
@@ -53,7 +58,7 @@ from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt, update_wait
 from daemon.state.companions import is_companion
-from daemon.state.constraint_violations import misfits
+from daemon.state.constraint_violations import reasons_to_move
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
@@ -119,7 +124,7 @@ class Slots:
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: SlotPartition[Serving] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
+    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
     clean_fresh: int = 0  # of those, with the newest version
 
     @property
@@ -156,7 +161,7 @@ class Slots:
     @cached_property
     def clean_template(self) -> list[objects.Task]:
         """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
-        old = (each.task for each in self.rest.clean.values() if each.generation != self.service.generation)
+        old = (slot.task for slot in self.rest.clean.values() if slot.generation != self.service.generation)
         return heapq.nsmallest(1, old, key=age_key)
 
     def current(self, task: objects.Task) -> bool:
@@ -183,14 +188,15 @@ def plan_service(
         rest.mark_dirty(changed_slots(draft, service.meta.id))
     slots = _observe(draft, service, planned, rest or SlotPartition())
     slots.held_back = held
-    slots.misfits = misfits(slots.tasks, nodes)
+    slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.rest.clean
-    filled = slots_of(service, hosts, [*slots.tasks, *(each.task for each in clean.values())])
+    filled = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
     _mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
-    remembered, away = filled, {slot for slot in kept_slots(slots.tasks) if slot in filled}
+    remembered = filled
+    away = {slot for slot in kept_slots(slots.tasks) if slot in filled}
     if away:
         filled = set(filled) - away
         slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
@@ -208,7 +214,7 @@ def plan_service(
             if in_turn or draft.full:
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
-                if may_disrupt(draft, task, nodes) if _draining(task, nodes) else _may_remove(draft, service, task):
+                if may_disrupt(draft, task, nodes) if _is_draining(task, nodes) else _may_remove(draft, service, task):
                     stop_task(
                         draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
                     )
@@ -227,7 +233,10 @@ def plan_service(
 
 
 def _may_remove(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
-    """A rollback does not cut a migration short, and a primary hands its role over first."""
+    """Returns whether the task may be removed now.
+
+    A rollback does not cut a migration short, and a primary hands its role over first.
+    """
     migrates = service.skipped and (task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task))
     return not migrates and not hand_over_first(draft, task)
 
@@ -240,10 +249,10 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
             draft.edit(task).zone = zone
 
 
-def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[Serving]) -> Slots:
+def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[ServingTask]) -> Slots:
     slots = Slots(service, [], rest=rest)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    slots.clean_fresh = [each.generation for each in rest.clean.values()].count(service.generation)
+    slots.clean_fresh = [clean_slot.generation for clean_slot in rest.clean.values()].count(service.generation)
     slots.has_older = slots.clean_fresh < len(rest.clean)
     _add_tasks(draft, slots, draft.tasks_of(service.meta.id, only))
     return slots
@@ -265,7 +274,7 @@ def _add_tasks(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task])
         if wanted(task):
             new.setdefault(task.slot, []).append(task)
             slots.has_older = slots.has_older or not slots.current(task)
-            if slots.current(task) and _failed(task) and not may_have_ended_with_owner(draft, task):
+            if slots.current(task) and _has_failed(task) and not may_have_ended_with_owner(draft, task):
                 slots.failed.append(task)
         elif assigned(task) and not ended(task):
             slots.stopping.add(task.slot)
@@ -301,7 +310,8 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
                 )
             ]
         return
-    newest, older = wanted_here[-1], wanted_here[:-1]
+    newest = wanted_here[-1]
+    older = wanted_here[:-1]
     older = _older_that_live(draft, slots, slot, older)
     if abandon_failed_move(draft, newest, older):
         slots.wanted[slot] = older
@@ -366,7 +376,7 @@ def _finish_surge(
     if slots.before_switch and slots.current(newest):
         return [*older, newest]
     if settled(newest, draft.now_unix_ms):
-        stay = _kept(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
+        stay = _kept_tasks(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
         for task in older:
             if task not in stay:
                 stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
@@ -399,7 +409,7 @@ def _finish_surge(
     return [*stay, newest]
 
 
-def _kept(
+def _kept_tasks(
     draft: Draft, slots: Slots, older: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
     """Returns the old tasks that stay for a while after a blue/green switch."""
@@ -408,7 +418,7 @@ def _kept(
         return []
     draft.wake_at(until)
     split = slots.service.traffic.generation
-    return [task for task in older if task.generation < split and serving(task) and not _draining(task, nodes)]
+    return [task for task in older if task.generation < split and serving(task) and not _is_draining(task, nodes)]
 
 
 def _template_task(draft: Draft, slots: Slots, slot: int) -> objects.Task | None:
@@ -503,12 +513,14 @@ def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
     """Marks dirty as many clean slots as one pass can update, plus those that it would report or skip."""
-    service, clean = slots.service, slots.rest.clean
+    service = slots.service
+    clean = slots.rest.clean
     if slots.clean_fresh == len(clean):
         return
-    generation, dirty = service.generation, []
+    generation = service.generation
+    dirty = []
     left = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
-    for slot in sorted(slot for slot, each in clean.items() if each.generation != generation):
+    for slot in sorted(slot for slot, clean_slot in clean.items() if clean_slot.generation != generation):
         if slot in closed or left:
             dirty.append(slot)
             left -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
@@ -635,14 +647,15 @@ def _waits_for_image(draft: Draft, slots: Slots, old: objects.Task) -> bool:
 
 def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     """Returns whether the new task waits for a host-mode port that stopping the old task would free."""
-    if not hindered_by(newest, PORT_TAKEN) or _draining(old, nodes):
+    if not hindered_by(newest, PORT_TAKEN) or _is_draining(old, nodes):
         return False
-    return any(clash(one, other) for one in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
+    return any(clash(port, other) for port in host_ports(spec_of(old)) for other in host_ports(spec_of(newest)))
 
 
 def _may_hold_address(slots: Slots, old: objects.Task, newest: objects.Task) -> bool:
     """Returns whether the new version has failed in the network namespace in which the old task may listen."""
-    container, last = spec_of(old).container, slots.last_started.get(old.slot, old)
+    container = spec_of(old).container
+    last = slots.last_started.get(old.slot, old)
     if not newest.attempt or last.generation == old.generation or not ended(last) or _must_start_first(slots):
         return False
     if container.network_of:
@@ -657,7 +670,7 @@ def _must_start_first(slots: Slots) -> bool:
 def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     """Returns whether the new task waits for devices that stopping the old task would free."""
     node = nodes.get(old.node_id)
-    if not old.devices or node is None or not hindered_by(newest, DEVICES_HELD) or _draining(old, nodes):
+    if not old.devices or node is None or not hindered_by(newest, DEVICES_HELD) or _is_draining(old, nodes):
         return False
     others = (task for task in draft.store.table(objects.Task).by("node", old.node_id) if task.meta.id != old.meta.id)
     return has_devices(node, others, spec_of(newest).resources.devices)
@@ -666,21 +679,21 @@ def _holds_devices(draft: Draft, old: objects.Task, newest: objects.Task, nodes:
 def _why_replaced(slots: Slots, task: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     if task.generation != newest.generation:
         return "replaced by a newer version"
-    if _draining(task, nodes):
+    if _is_draining(task, nodes):
         return f"drain of {nodes[task.node_id].meta.name}"
     return newest.move.why or slots.misfits.get(task.meta.id) or "replaced"
 
 
 def _leaves(slots: Slots, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    return task.meta.id in slots.misfits or _draining(task, nodes)
+    return task.meta.id in slots.misfits or _is_draining(task, nodes)
 
 
-def _draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+def _is_draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     node = nodes.get(task.node_id)
     return node is not None and node.availability == objects.AVAILABILITY_DRAINING
 
 
-def _failed(task: objects.Task) -> bool:
+def _has_failed(task: objects.Task) -> bool:
     """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
     if ended(task):
         return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)

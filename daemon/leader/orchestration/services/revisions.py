@@ -111,7 +111,7 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
     while len(after.revisions) > REVISIONS_MAX:
         del after.revisions[int(after.revisions[0].generation == after.transition.kept_generation)]
     if after.ByteSize() > bytes_max:  # one call, and seldom true
-        while len(after.revisions) > 1 and sum(each.ByteSize() for each in after.revisions) > bytes_max:
+        while len(after.revisions) > 1 and sum(revision.ByteSize() for revision in after.revisions) > bytes_max:
             del after.revisions[0]
 
 
@@ -133,10 +133,12 @@ def find_revision(service: objects.Service, number: int = 0) -> objects.Revision
     raise Refused(f"{name} has no earlier revision that worked, so there is nothing to go back to", Kind.NOT_POSSIBLE)
 
 
-def same_tasks(one: objects.Revision | objects.Task, service: objects.Service) -> bool:
+def same_tasks(version: objects.Revision | objects.Task, service: objects.Service) -> bool:
     """Returns whether the task, or the tasks of the revision, match what the service would create now."""
-    spec = spec_of_slot(service.spec, one.slot) if isinstance(one, objects.Task) else service.spec
-    return one.image_digest == service.image_digest and task_relevant_spec(spec_of_any(one)) == task_relevant_spec(spec)
+    spec = spec_of_slot(service.spec, version.slot) if isinstance(version, objects.Task) else service.spec
+    return version.image_digest == service.image_digest and task_relevant_spec(
+        spec_of_any(version)
+    ) == task_relevant_spec(spec)
 
 
 def plan_revert(
@@ -183,7 +185,8 @@ def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> 
     if present.HasField("http"):
         earlier.http.CopyFrom(present.http)
         if was.port and present.http.port:
-            earlier.http.port, earlier.http.http2 = was.port, was.http2
+            earlier.http.port = was.port
+            earlier.http.http2 = was.http2
             earlier.http.ClearField("backend_tls")
             if was.HasField("backend_tls"):
                 earlier.http.backend_tls.CopyFrom(was.backend_tls)

@@ -79,7 +79,7 @@ def waits_for_migration(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the rollout would disturb a migration at work, and says so in the rollout's message."""
     task = earlier_migration(draft, service)
     if task is None and (task := dependent_migration(draft, service)) is not None:
-        older = (each for each in draft.tasks_of(service.meta.id) if each.generation != service.generation)
+        older = (task for task in draft.tasks_of(service.meta.id) if task.generation != service.generation)
         if not any(map(serving, older)):
             return False  # the migration may be waiting for this very update
     if task is not None:
@@ -170,7 +170,8 @@ def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimit
 
 
 def _limit(service: objects.Service, slot_count: int) -> int:
-    steps, step = service.spec.rollout.steps, service.rollout.step
+    steps = service.spec.rollout.steps
+    step = service.rollout.step
     if not rollout_unfinished(service) or service.rollout.back_to or step >= len(steps):
         return slot_count
     tasks = steps[step].tasks or -(-steps[step].share_millionths * slot_count // MILLION)
@@ -196,28 +197,30 @@ def handle_failures(
     action = limits.config.failure_action
     if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= limits.config.max_failure_millionths * slots:
         return False
-    words = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
+    message = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
-        edited.rollout.reverting, edited.rollout.message = True, words
+        edited.rollout.reverting = True
+        edited.rollout.message = message
         return True
     edited.rollout.state = Rollout.STATE_FAILED
-    edited.rollout.message = words
+    edited.rollout.message = message
     return False
 
 
-def set_waiting_message(draft: Draft, service: objects.Service, words: str) -> None:
+def set_waiting_message(draft: Draft, service: objects.Service, message: str) -> None:
     """Sets the rollout's message to say why it keeps an old task for now."""
     rollout = service.rollout
     is_going = rollout_unfinished(service) and rollout.state == objects.Rollout.STATE_GOING
     if is_going and not (rollout.back_to or rollout.reverting):
-        draft.edit(service).rollout.message = words
+        draft.edit(service).rollout.message = message
 
 
 def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, counts: RolloutProgress) -> bool:
     """Advances the rollout's state. Returns whether more tasks may be replaced now."""
     if not rollout_unfinished(service):
         return not limits.stopped
-    rollout, now = service.rollout, draft.now_unix_ms
+    rollout = service.rollout
+    now = draft.now_unix_ms
     settled_unix_ms = 0 if counts.unsettled else rollout.settled_unix_ms or now
     if settled_unix_ms != rollout.settled_unix_ms:
         rollout = draft.edit(service).rollout
@@ -228,17 +231,18 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
         return limits.config.delay_ms == 0
     if counts.all_ready and service.HasField("traffic") and not service.traffic.switched:
         traffic = draft.edit(service).traffic
-        traffic.switched, traffic.switched_unix_ms = True, now
+        traffic.switched = True
+        traffic.switched_unix_ms = now
         return False
     if counts.outdated:
         if not _next_step(draft, service, counts):
             return False
-        if counts.fresh and not _after(draft, service, limits.config.delay_ms):
+        if counts.fresh and not _has_waited(draft, service, limits.config.delay_ms):
             return False
         draft.edit(service).rollout.settled_unix_ms = 0  # at least one is begun now
         return True
-    if not counts.replacing and _after(draft, service, limits.config.monitor_ms):
-        _done(draft, service)
+    if not counts.replacing and _has_waited(draft, service, limits.config.monitor_ms):
+        _finish_rollout(draft, service)
     return False
 
 
@@ -251,7 +255,8 @@ def end_split(draft: Draft, service: objects.Service, older: int) -> None:
 
 def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) -> bool:
     """Advances through the canary steps that are complete. Returns whether more tasks may be replaced."""
-    rollout, steps = service.rollout, service.spec.rollout.steps
+    rollout = service.rollout
+    steps = service.spec.rollout.steps
     while counts.fresh >= _limit(service, counts.slots):
         step = steps[rollout.step]
         if not step.wait_ms:
@@ -264,7 +269,7 @@ def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) 
                     f"`fairway service promote {name}` continues, `fairway service abort {name}` goes back"
                 )
             return False
-        if not _after(draft, service, step.wait_ms):
+        if not _has_waited(draft, service, step.wait_ms):
             return False
         if service.spec.rollout.HasField("check") and rollout.check_state != objects.CHECK_STATE_GOOD:
             return False  # until the new tasks pass the metric check; see canary.py
@@ -276,7 +281,7 @@ def _next_step(draft: Draft, service: objects.Service, counts: RolloutProgress) 
     return True
 
 
-def _after(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
+def _has_waited(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
     due_unix_ms = service.rollout.settled_unix_ms + wait_ms
     if draft.now_unix_ms < due_unix_ms:
         draft.wake_at(due_unix_ms)
@@ -284,8 +289,9 @@ def _after(draft: Draft, service: objects.Service, wait_ms: int) -> bool:
     return True
 
 
-def _done(draft: Draft, service: objects.Service) -> None:
+def _finish_rollout(draft: Draft, service: objects.Service) -> None:
     rollout = draft.edit(service).rollout
-    rollout.state, rollout.ended_unix_ms = Rollout.STATE_DONE, draft.now_unix_ms
+    rollout.state = Rollout.STATE_DONE
+    rollout.ended_unix_ms = draft.now_unix_ms
     if rollout.failed_slots:
         rollout.message = f"{len(rollout.failed_slots)} of its tasks failed on the way"

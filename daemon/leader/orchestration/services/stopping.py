@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from daemon.leader.orchestration.services.job_runs import end_run, going
+from daemon.leader.orchestration.services.job_runs import active_runs, end_run
 from daemon.leader.orchestration.services.rollout import rollout_unfinished
 from daemon.state.draft import Draft
 from daemon.state.services import is_job, is_ordered, is_scaled_to_zero
@@ -23,7 +23,8 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
     """Stops the tasks after those of stopped dependants. What has completed stays so. A job without a schedule
     continues its run at the next start, since others may wait for it."""
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
-    tasks, lowest = draft.tasks_of(service.meta.id), 0
+    tasks = draft.tasks_of(service.meta.id)
+    lowest = 0
     running = [task for task in tasks if assigned(task) and not ended(task)]
     if is_ordered(service.spec):
         lowest = max((task.slot for task in running), default=0)
@@ -36,8 +37,8 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
                 _stop(draft, task)
         elif not assigned(task) or (not waits and task.slot >= lowest):
             _stop(draft, task)
-    if service.spec.HasField("schedule") and going(service):
-        for run in going(draft.edit(service)):
+    if service.spec.HasField("schedule") and active_runs(service):
+        for run in active_runs(draft.edit(service)):
             end_run(run, JobRun.OUTCOME_STOPPED, SERVICE_STOPPED, draft.now_unix_ms)
             run.by_service_stop = True
 
@@ -53,7 +54,7 @@ def finish_start(draft: Draft, service: Service) -> Service:
     if not service.stopped_generation:
         return service
     tasks = draft.tasks_of(service.meta.id)
-    is_idle = is_scaled_to_zero(service) or (is_job(service.spec) and not going(service))
+    is_idle = is_scaled_to_zero(service) or (is_job(service.spec) and not active_runs(service))
     has_run = any(wanted(task) and task.status.started_unix_ms for task in tasks)
     is_stopping = not all(wanted(task) or ended(task) for task in tasks)
     if (is_idle or has_run) and not is_stopping and not restores_older_tasks(service, tasks):

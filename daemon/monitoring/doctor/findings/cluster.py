@@ -29,7 +29,7 @@ from daemon.node.host.conditions import (
     SECURITY_UPDATES,
 )
 from daemon.node.host.disk_space import CONDITION as DISK_USE
-from daemon.state.constraint_violations import misplaced
+from daemon.state.constraint_violations import misplaced_tasks
 from daemon.state.redundancy import add_voter_advice, missing_voter_advice
 from daemon.state.tasks import alive, kept
 from daemon.state.tenants import advice_on, name_in_cluster
@@ -49,7 +49,8 @@ from spec.pages import Page
 from spec.volumes.storage import full_name
 
 _SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
-CLOCK_SKEW_MS_WARN, CLOCK_SKEW_MS_ERROR = 500, 5_000
+CLOCK_SKEW_MS_WARN = 500
+CLOCK_SKEW_MS_ERROR = 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
 SERVICES_MAX = 20
 MOVED_ADVICE = "if it and the voters have new addresses, run `fairway reconnect ITS-ADDRESS` on a voter"
@@ -129,7 +130,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *_versions(facts, names),
         *_clocks(facts, names),
         *fault_findings(facts.faults),
-        *_misplaced(facts),
+        *_misplaced_findings(facts),
         *_encryption(facts),
         *webhook_findings(facts.webhooks, facts.rehearsal),
         *certificate_findings(facts.certificates, facts.now_unix_ms),
@@ -153,7 +154,7 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Sorts findings by level, the worst first, and then by location."""
-    return sorted(findings, key=lambda each: (-each.level, each.where, each.check, each.message))
+    return sorted(findings, key=lambda finding: (-finding.level, finding.where, finding.check, finding.message))
 
 
 def ca_expiry(left_ms: int | None) -> Finding | None:
@@ -177,13 +178,15 @@ def volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
 
 
 def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
-    answers = (each.reply for each in facts.answers.values() if isinstance(each, Answer))
-    told = {each.volume_id for reply in answers for each in reply.findings if each.level == FINDING_LEVEL_ERROR}
+    answers = (answer.reply for answer in facts.answers.values() if isinstance(answer, Answer))
+    told = {
+        finding.volume_id for reply in answers for finding in reply.findings if finding.level == FINDING_LEVEL_ERROR
+    }
     for volume in facts.volumes:
-        for each in volume.problems:
-            if each.kind == "full" and volume.full and volume.meta.id in told:
+        for problem in volume.problems:
+            if problem.kind == "full" and volume.full and volume.meta.id in told:
                 continue  # its host has just reported this, with figures
-            finding = volume_finding(volume, each)
+            finding = volume_finding(volume, problem)
             finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
             yield finding
 
@@ -230,7 +233,9 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
 
 
 def _round_trips_ms(facts: ClusterFacts) -> dict[str, Mapping[str, int]]:
-    return {key: each.reply.voter_round_trips_ms for key, each in facts.answers.items() if isinstance(each, Answer)}
+    return {
+        key: answer.reply.voter_round_trips_ms for key, answer in facts.answers.items() if isinstance(answer, Answer)
+    }
 
 
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
@@ -280,7 +285,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
             finding = warning(
                 "hosts", "the host joined and was never heard of", "look at `journalctl -u fairwayd` there"
             )
-        elif held := [each.owner for each in node.cordons if each.holder]:
+        elif held := [cordon.owner for cordon in node.cordons if cordon.holder]:
             finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway host show` has the details")
         elif node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING):
             word = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
@@ -305,15 +310,17 @@ def _versions(facts: ClusterFacts, names: Mapping[str, str]) -> list[Finding]:
             versions.setdefault(version, []).append(names[node.meta.id])
     if len(versions) < 2:
         return []
-    words = "; ".join(f"{version}: {format_list(sorted(hosts))}" for version, hosts in sorted(versions.items()))
+    summary = "; ".join(f"{version}: {format_list(sorted(hosts))}" for version, hosts in sorted(versions.items()))
     return [
-        warning("versions", f"hosts run different versions of Fairway ({words})", f"finish the upgrade: {Page.UPGRADE}")
+        warning(
+            "versions", f"hosts run different versions of Fairway ({summary})", f"finish the upgrade: {Page.UPGRADE}"
+        )
     ]
 
 
 def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
     """Compares each host's clock with the median of all, since it takes a majority to say which is wrong."""
-    answers = {node_id: each for node_id, each in facts.answers.items() if isinstance(each, Answer)}
+    answers = {node_id: answer for node_id, answer in facts.answers.items() if isinstance(answer, Answer)}
     if len(answers) < 2:
         return
     middle = median(answer.clock_offset_ms for answer in answers.values())
@@ -333,16 +340,16 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
         yield (finding)
 
 
-def _misplaced(facts: ClusterFacts) -> list[Finding]:
+def _misplaced_findings(facts: ClusterFacts) -> list[Finding]:
     """Returns warnings for tasks that are no longer allowed on their host and cannot move."""
     nodes = {node.meta.id: node for node in facts.nodes}
     services: dict[tuple[str, str, str], list[objects.Task]] = {}
-    for task, why in misplaced(facts.tasks, nodes):
+    for task, why in misplaced_tasks(facts.tasks, nodes):
         services.setdefault((task.meta.tenant, f"{task.app}/{task.service}", why), []).append(task)
     return [
         warning(
             "services",
-            f"{in_tenant(name, tenant)}: {format_list(sorted(each.meta.name for each in tasks))} may not run there any "
+            f"{in_tenant(name, tenant)}: {format_list(sorted(task.meta.name for task in tasks))} may not run there any "
             f"more: {why}",
             "they move when another host fits that has room, unless their data are there; "
             + advice_on(tasks[0], f"`fairway why {name}`"),

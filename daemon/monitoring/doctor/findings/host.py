@@ -17,11 +17,16 @@ from proto.nodes_pb2 import Overload
 from spec.formatting import advice_in, bytes_text, duration_text, in_tenant
 from spec.overload import overload_texts
 
-DISK_FREE_FRACTION_WARN, DISK_FREE_FRACTION_ERROR = 0.10, 0.03
-INODES_FREE_FRACTION_WARN, INODES_FREE_FRACTION_ERROR = 0.10, 0.03
-MEMORY_FREE_FRACTION_WARN, MEMORY_FREE_FRACTION_ERROR = 0.08, 0.03
-TABLE_USED_FRACTION_WARN, TABLE_USED_FRACTION_ERROR = 0.80, 0.95
-CERTIFICATE_LEFT_MS_WARN, CERTIFICATE_LEFT_MS_ERROR = 14 * 86_400_000, 2 * 86_400_000
+DISK_FREE_FRACTION_WARN = 0.10
+DISK_FREE_FRACTION_ERROR = 0.03
+INODES_FREE_FRACTION_WARN = 0.10
+INODES_FREE_FRACTION_ERROR = 0.03
+MEMORY_FREE_FRACTION_WARN = 0.08
+MEMORY_FREE_FRACTION_ERROR = 0.03
+TABLE_USED_FRACTION_WARN = 0.80
+TABLE_USED_FRACTION_ERROR = 0.95
+CERTIFICATE_LEFT_MS_WARN = 14 * 86_400_000
+CERTIFICATE_LEFT_MS_ERROR = 2 * 86_400_000
 RECENT_DRIFT_S = 600.0
 LOOP_FAILING_S_MIN = 3.0  # a round may fail while another host takes over
 DRIFT_KEPT = 50  # only this many of the newest differences are recorded
@@ -131,12 +136,16 @@ def host_findings(facts: HostFacts) -> list[Finding]:
     ]
 
 
-def format_drift(words: Sequence[str]) -> list[str]:
+def format_drift(differences: Sequence[str]) -> list[str]:
     """Lists each difference once with its count. Devices come first, since losing one also removes its routes."""
-    counts = Counter(words)
-    devices = {each for each in words if isinstance(each, Difference) and each.kind == DEVICE}
-    ranked = sorted(counts, key=lambda each: (each not in devices, -counts[each]))
-    return [f"{each} ({counts[each]} times)" if counts[each] > 1 else each for each in ranked]
+    counts = Counter(differences)
+    devices = {
+        difference for difference in differences if isinstance(difference, Difference) and difference.kind == DEVICE
+    }
+    ranked = sorted(counts, key=lambda difference: (difference not in devices, -counts[difference]))
+    return [
+        f"{difference} ({counts[difference]} times)" if counts[difference] > 1 else difference for difference in ranked
+    ]
 
 
 def _runtime(facts: HostFacts) -> Iterator[Finding]:
@@ -278,7 +287,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
         )
     if facts.network_error:
         yield error("network", facts.network_error, "fix the reported problem; fairwayd retries automatically")
-    if facts.drift and all(isinstance(words, Difference) and words.kind == DNS for _, words in facts.drift):
+    if facts.drift and all(isinstance(message, Difference) and message.kind == DNS for _, message in facts.drift):
         yield warning(
             "data plane",
             f"this host's name server did not answer in time, last {facts.drift[-1][0]:.0f} s ago",
@@ -290,7 +299,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             "data plane",
             f"{count} differences between kernel and desired network were repaired within the last "
             f"{RECENT_DRIFT_S / 60:.0f} minutes, the newest {facts.drift[-1][0]:.0f} s ago: "
-            f"{format_list(format_drift([words for _, words in facts.drift]))}",
+            f"{format_list(format_drift([message for _, message in facts.drift]))}",
             "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
     for problem in facts.path_problems:

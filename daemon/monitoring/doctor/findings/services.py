@@ -52,7 +52,9 @@ class ServiceHealth:
     """Evaluates a service from all its stored tasks."""
 
     def __init__(self, service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> None:
-        self.service, self.tasks, self.now_unix_ms = service, tasks, now_unix_ms
+        self.service = service
+        self.tasks = tasks
+        self.now_unix_ms = now_unix_ms
         self.name = f"{service.app}/{service.meta.name}"
         self.wanted = desired_running_count(service, tasks)
         self.ready_tasks = [
@@ -72,7 +74,7 @@ class ServiceHealth:
     def _crashes_within(self, age_ms: int) -> list[objects.Task]:
         """Returns crashed tasks, oldest first, except those of replaced versions or removed slots."""
         kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
-        recent = (each for each in self.tasks if _crashed(each) and self.now_unix_ms < _end_unix_ms(each) + age_ms)
+        recent = (task for task in self.tasks if _has_crashed(task) and self.now_unix_ms < _end_unix_ms(task) + age_ms)
         return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
 
     def shortfall(self) -> ServiceProblem | None:
@@ -117,7 +119,7 @@ class ServiceHealth:
     def tolerated_failure(self) -> ServiceProblem | None:
         """Reports tasks that stay in service despite their health check."""
         failing = sorted(
-            (each for each in self.ready_tasks if each.status.health == objects.HEALTH_UNHEALTHY), key=age_key
+            (task for task in self.ready_tasks if task.status.health == objects.HEALTH_UNHEALTHY), key=age_key
         )
         if not failing:
             return None
@@ -133,10 +135,10 @@ class ServiceHealth:
         """Returns when the oldest series of failed or waiting tasks began, as far as the stored tasks tell."""
         firsts: dict[int, objects.Task] = {}
         slots = {task.slot for task in self.unready}
-        for task in sorted((each for each in self.tasks if each.slot in slots), key=age_key):
+        for task in sorted((task for task in self.tasks if task.slot in slots), key=age_key):
             if not task.attempt or task.slot not in firsts:
                 firsts[task.slot] = task
-        return min((each.status.finished_unix_ms or each.meta.created_unix_ms for each in firsts.values()), default=0)
+        return min((task.status.finished_unix_ms or task.meta.created_unix_ms for task in firsts.values()), default=0)
 
     def restart_loop(self) -> ServiceProblem | None:
         if is_job(self.service.spec) or not self.crashes:
@@ -148,7 +150,8 @@ class ServiceHealth:
         looping = [task for task in self.crashes if counts[task.slot] >= CRASHES_MIN]
         if not looping:
             return None
-        last, others = looping[-1], len({task.slot for task in looping}) - 1
+        last = looping[-1]
+        others = len({task.slot for task in looping}) - 1
         who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
         advice = GIVEN_UP_ADVICE if wanted(last) and self._is_given_up(last) else FAILURE_ADVICE
         if all(self._is_back(slot) for slot in {task.slot for task in looping}):
@@ -183,8 +186,10 @@ class ServiceHealth:
         ]
         if not stopped:
             return None
-        task, others = min(stopped, key=_end_unix_ms), len(stopped) - 1
-        stop, more = task.status.disk_stop, f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
+        task = min(stopped, key=_end_unix_ms)
+        others = len(stopped) - 1
+        stop = task.status.disk_stop
+        more = f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
         message = f"task {task.app}/{task.meta.name} of tenant {tenant_of(task)} {stop_reason(stop)}"
         return ServiceProblem(message + (more if others else ""), advice_on(task, stop_advice(task, stop)), task)
 
@@ -198,7 +203,7 @@ class ServiceHealth:
 
     def failure_before_run(self) -> ServiceProblem | None:
         """Reports that the same version has failed in the last run before the one that is under way."""
-        last = next((each for each in reversed(self.service.runs) if each.outcome), objects.JobRun())
+        last = next((run for run in reversed(self.service.runs) if run.outcome), objects.JobRun())
         if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != self.service.generation:
             return None
         return self._failure_of(last, "it is running again, and its last finished run", "")
@@ -206,8 +211,8 @@ class ServiceHealth:
     def failed_during_run(self) -> bool:
         """Returns whether a run has failed since the newest one began, as happens with overlapping runs."""
         began_unix_ms = self.service.runs[-1].started_unix_ms
-        failed = (each for each in self.service.runs if each.outcome == objects.JobRun.OUTCOME_FAILED)
-        return any(each.finished_unix_ms > began_unix_ms for each in failed)
+        failed = (run for run in self.service.runs if run.outcome == objects.JobRun.OUTCOME_FAILED)
+        return any(run.finished_unix_ms > began_unix_ms for run in failed)
 
     def _failure_of(self, run: objects.JobRun, which: str, more_advice: str) -> ServiceProblem:
         failed = (task for task in self.tasks if task.run == run.number and not succeeded(task))
@@ -242,18 +247,19 @@ class ServiceHealth:
         return self._trouble(
             f"its new version was rolled back to revision {rollout.back_to}: {rollout.message}",
             "see `fairway logs {name}`, and deploy a corrected version",
-            max(filter(_crashed, left), key=age_key, default=None),
+            max(filter(_has_crashed, left), key=age_key, default=None),
             rollout.started_unix_ms,
         )
 
     def stuck_rollout(self) -> ServiceProblem | None:
         """Reports a failed or stalled rollout, but not one that waits for an operator or a configured delay."""
-        service, rollout = self.service, self.service.rollout
+        service = self.service
+        rollout = self.service.rollout
         if rollout.generation != service.generation or service.removing:
             return None
         new = [task for task in self.tasks if task.generation == service.generation]
-        unready = (each for each in new if not each.status.ready)
-        task = max(unready, key=lambda each: (ended(each), age_key(each)), default=None)
+        unready = (task for task in new if not task.status.ready)
+        task = max(unready, key=lambda task: (ended(task), age_key(task)), default=None)
         advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
         if rollout.state == objects.Rollout.STATE_FAILED:
             return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task, rollout.started_unix_ms)
@@ -262,25 +268,26 @@ class ServiceHealth:
         if rollout.settled_unix_ms and not rollout.message:
             return self._stuck_canary(advice)
         moved_unix_ms = max(
-            rollout.started_unix_ms, 0, *(each.meta.created_unix_ms for each in new if not each.attempt)
+            rollout.started_unix_ms, 0, *(task.meta.created_unix_ms for task in new if not task.attempt)
         )
         limit_ms = ROLLOUT_STALLED_MS_MAX + start_period_ms(service.spec) + service.spec.update.delay_ms
         if self.now_unix_ms - moved_unix_ms < limit_ms:
             return None
         why = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
-        words = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
-        return self._trouble(words.removesuffix(": "), advice, task, moved_unix_ms)
+        message = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
+        return self._trouble(message.removesuffix(": "), advice, task, moved_unix_ms)
 
     def _stuck_canary(self, advice: str) -> ServiceProblem | None:
         """Reports a step whose wait is long over, and whose check does not pass."""
-        rollout, steps = self.service.rollout, self.service.spec.rollout.steps
+        rollout = self.service.rollout
+        steps = self.service.spec.rollout.steps
         if not has_active_canary_check(self.service) or rollout.check_state == objects.CHECK_STATE_GOOD:
             return None
         due_unix_ms = rollout.settled_unix_ms + sum(step.wait_ms for step in steps[rollout.step : rollout.step + 1])
         if self.now_unix_ms - due_unix_ms < ROLLOUT_STALLED_MS_MAX:
             return None
-        words = f"the check of its canary has not passed for {duration_text(ROLLOUT_STALLED_MS_MAX)}"
-        return self._trouble(f"{words}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
+        message = f"the check of its canary has not passed for {duration_text(ROLLOUT_STALLED_MS_MAX)}"
+        return self._trouble(f"{message}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
 
     def _trouble(self, message: str, advice: str, task: objects.Task | None, since_unix_ms: int = 0) -> ServiceProblem:
         return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task, since_unix_ms)
@@ -291,7 +298,7 @@ def start_period_ms(spec: objects.ServiceSpec) -> int:
     return spec.container.healthcheck.start_period_ms
 
 
-def _crashed(task: objects.Task) -> bool:
+def _has_crashed(task: objects.Task) -> bool:
     """Returns whether the task ended badly by itself. A worker that exits with 0 after some work has not crashed."""
     status = task.status
     if not ended(task) or status.state == objects.TASK_STATE_LOST or task.interrupted:

@@ -63,7 +63,8 @@ def _end(walk: HopRecorder, hop: str, where: str, task: objects.Task, end: TaskE
 
 def name(walk: HopRecorder, where: str, target: Target, here: PathObservation, policy: Verdict) -> None:
     """Compares the answer of the source host's name server with the cluster state."""
-    answer, asked = here.name, target.name
+    answer = here.name
+    asked = target.name
     found = ", ".join(answer.addresses)
     if not answer.code:
         walk.fail(
@@ -94,15 +95,15 @@ def name(walk: HopRecorder, where: str, target: Target, here: PathObservation, p
 
 def _no_address(walk: HopRecorder, where: str, target: Target, code: str, policy: Verdict) -> None:
     if target.kind != NAME and not policy.allowed:
-        walk.fail("name", where, f"{target.name} is not known there ({code}): {policy.words}", policy.advice)
+        walk.fail("name", where, f"{target.name} is not known there ({code}): {policy.message}", policy.advice)
     elif target.kind == SERVICE and not target.backends:
         walk.fail("name", where, f"{target.name} has no address: {_unready(target)}", _unready_advice(target))
     elif target.kind == NAME:
-        meant = f"; did you mean {' or '.join(target.similar)}?" if target.similar else ""
+        hint = f"; did you mean {' or '.join(target.similar)}?" if target.similar else ""
         walk.fail(
             "name",
             where,
-            f"there is no name {target.name} ({code}){meant}",
+            f"there is no name {target.name} ({code}){hint}",
             "`fairway ls` and `fairway show` list services; names from outside must exist in DNS",
         )
     else:
@@ -133,7 +134,7 @@ def balancer(walk: HopRecorder, where: str, target: Target, here: PathObservatio
 def _unready(target: Target) -> str:
     if not target.unready:
         return "it has no tasks"
-    words = []
+    parts = []
     for task in target.unready:
         state = objects.TaskState.Name(task.status.state)[11:].lower()
         if task.status.health == objects.HEALTH_UNHEALTHY:
@@ -149,8 +150,8 @@ def _unready(target: Target) -> str:
             state = "is one of several primaries" if has_rival else "is the primary, but gets no new connections"
         elif task.status.state == objects.TASK_STATE_RUNNING:
             state = "runs, and does not listen on every port that it declares"
-        words.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
-    return format_list(words)
+        parts.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
+    return format_list(parts)
 
 
 def _unready_advice(target: Target) -> str:
@@ -160,9 +161,9 @@ def _unready_advice(target: Target) -> str:
 def policy(walk: HopRecorder, where: str, verdict: Verdict) -> None:
     """Records whether policy allows the packets."""
     if verdict.allowed:
-        walk.ok("policy", where, verdict.words)
+        walk.ok("policy", where, verdict.message)
     else:
-        walk.fail("policy", where, verdict.words, verdict.advice)
+        walk.fail("policy", where, verdict.message, verdict.advice)
 
 
 def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, there: PathObservation) -> None:
@@ -173,8 +174,8 @@ def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, t
     if there.task.error or not there.task.namespace_there:
         walk.skip("process", where, "the task's namespace could not be looked at")
         return
-    at_port = [each for each in there.task.listeners if each.rpartition(":")[2] == str(target.port)]
-    addresses = {each.rpartition(":")[0] for each in at_port}
+    at_port = [listener for listener in there.task.listeners if listener.rpartition(":")[2] == str(target.port)]
+    addresses = {listener.rpartition(":")[0] for listener in at_port}
     if addresses & {*_ANY_ADDRESS, task.address}:
         walk.ok("process", where, f"{task.meta.name} listens on {', '.join(at_port)}")
     elif at_port:
@@ -185,7 +186,7 @@ def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, t
             "let the program listen on 0.0.0.0 (all addresses) instead of its loopback",
         )
     else:
-        others = format_list(sorted({each.rpartition(":")[2] for each in there.task.listeners}, key=int))
+        others = format_list(sorted({listener.rpartition(":")[2] for listener in there.task.listeners}, key=int))
         walk.fail(
             "process",
             where,

@@ -22,7 +22,7 @@ class Verdict:
     """Says whether packets may pass, by which rule, and what would change that."""
 
     allowed: bool
-    words: str
+    message: str
     advice: str = ""
 
 
@@ -32,7 +32,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
     if target.kind == OUTSIDE:
         by_networks = to_outside(source.task, networks)
     elif target.networks:
-        by_networks = between(source.task, target.networks, target.label, networks)
+        by_networks = network_verdict(source.task, target.networks, target.label, networks)
     else:
         return Verdict(True, "hosts answer their tasks")
     if source.task is None or not target.port:  # without a port, the rule that applies is unknown
@@ -68,7 +68,7 @@ def _party(store: Store, target: Target) -> Party:
     return party_of_service(store, target.service) if target.service is not None else party_of(store, target.label)
 
 
-def between(
+def network_verdict(
     source: objects.Task | None, target_networks: Collection[str], target: str, networks: Mapping[str, objects.Network]
 ) -> Verdict:
     """Decides by networks alone whether a task (None for a host) reaches the ids in `target_networks`."""
@@ -76,8 +76,9 @@ def between(
         return Verdict(True, "hosts reach every task")
     common = sorted(set(source.networks) & set(target_networks))
     if common:
-        return Verdict(True, f"both are in network {_named(common[0], networks)}")
-    own, other = _list(source.networks, networks), _list(target_networks, networks)
+        return Verdict(True, f"both are in network {_network_name(common[0], networks)}")
+    own = _list(source.networks, networks)
+    other = _list(target_networks, networks)
     return Verdict(
         False,
         f"{source.app}/{source.meta.name} is in {own}, {target} in {other}: they share no network",
@@ -91,7 +92,7 @@ def to_outside(source: objects.Task | None, networks: Mapping[str, objects.Netwo
     """Decides by networks alone whether a task (None for a host) reaches addresses outside the cluster."""
     if source is None:
         return Verdict(True, "hosts reach what their own network reaches")
-    known = [networks[each] for each in source.networks if each in networks]
+    known = [networks[network_id] for network_id in source.networks if network_id in networks]
     if known and all(network.internal for network in known):
         return Verdict(
             False,
@@ -103,14 +104,14 @@ def to_outside(source: objects.Task | None, networks: Mapping[str, objects.Netwo
 
 
 def _same_app(source: objects.Task, target: Collection[str], networks: Mapping[str, objects.Network]) -> bool:
-    return any(networks[each].app == source.app for each in target if each in networks)
+    return any(networks[network_id].app == source.app for network_id in target if network_id in networks)
 
 
-def _named(network_id: str, networks: Mapping[str, objects.Network]) -> str:
+def _network_name(network_id: str, networks: Mapping[str, objects.Network]) -> str:
     network = networks.get(network_id)
     return f"{network.app}/{network.meta.name}" if network is not None else network_id
 
 
 def _list(ids: Collection[str], networks: Mapping[str, objects.Network]) -> str:
-    words = sorted(_named(each, networks) for each in ids)
-    return "no network" if not words else f"network{'s' if len(words) > 1 else ''} {', '.join(words)}"
+    names = sorted(_network_name(network_id, networks) for network_id in ids)
+    return "no network" if not names else f"network{'s' if len(names) > 1 else ''} {', '.join(names)}"

@@ -16,7 +16,7 @@ _OLD_BROKEN = ("missing chain", "missing set", "other rules in chain")
 
 def kernel(walk: HopRecorder, where: str, seen: PathObservation) -> None:
     """Checks a host's packet rules, connection table and recent repairs, which no single hop covers."""
-    broken = seen.broken_rules or [each for each in seen.differences if each.startswith(_OLD_BROKEN)]
+    broken = seen.broken_rules or [difference for difference in seen.differences if difference.startswith(_OLD_BROKEN)]
     if broken:
         walk.fail(
             "rules", where, f"the kernel's packet rules are not as they should be: {format_list(broken)}", REPAIRED
@@ -50,7 +50,7 @@ def egress(walk: HopRecorder, where: str, target: Target, here: PathObservation)
                 "route", where, f"{found.address} would go by the overlay", "its address overlaps the cluster's pools"
             )
         else:
-            walk.ok("route", where, f"{found.address} goes by {found.device}{_via(found.gateway)}")
+            walk.ok("route", where, f"{found.address} goes by {found.device}{_format_gateway(found.gateway)}")
 
 
 def route(
@@ -66,8 +66,9 @@ def route(
     """Checks how the source host routes packets to one task."""
     if end.task is not None and not here.forwarding:
         _no_forwarding(walk, where)
-    address, gateway = target.over(task.address), target.over(node.network.tunnel_address)
-    found = next((each for each in here.routes if each.address == address), None)
+    address = target.over(task.address)
+    gateway = target.over(node.network.tunnel_address)
+    found = next((route for route in here.routes if route.address == address), None)
     if found is None:
         walk.skip("route", where, f"the route to {address} was not looked up")
         return
@@ -78,7 +79,7 @@ def route(
     else:
         wanted = here.tunnel.device
         right = not found.error and (found.device, found.gateway) == (wanted, gateway)
-    goes = found.error or f"it goes by {found.device}{_via(found.gateway)}"
+    goes = found.error or f"it goes by {found.device}{_format_gateway(found.gateway)}"
     if right:
         walk.ok("route", where, f"{address} ({task.meta.name}): {goes}")
         return
@@ -159,16 +160,19 @@ def sites(
     walk: HopRecorder, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation
 ) -> None:
     """Does the check of `underlay` for a host in another site."""
-    found, where = _peer_of(here, node.meta.id), own.meta.name
-    who, how = f"{node.meta.name} in zone {zone_of(node) or '(none)'}", format_path(own, node, relay)
+    found = _peer_of(here, node.meta.id)
+    where = own.meta.name
+    who = f"{node.meta.name} in zone {zone_of(node) or '(none)'}"
+    how = format_path(own, node, relay)
     if found is None:
         walk.skip("sites", where, f"{node.meta.name} was not probed")
     elif found.underlay.answered:
-        latency, mtu_bytes = milliseconds(found.underlay.latency_seconds), found.overlay_large.size_bytes
+        latency = milliseconds(found.underlay.latency_seconds)
+        mtu_bytes = found.overlay_large.size_bytes
         walk.ok("sites", where, f"{who} answers in {latency} {how}; MTU {mtu_bytes}")
     else:
-        words = f"{who} does not answer {how}{format_filters(here.other_filters)}"
-        walk.fail("sites", where, words, path_advice(own, node, relay))
+        message = f"{who} does not answer {how}{format_filters(here.other_filters)}"
+        walk.fail("sites", where, message, path_advice(own, node, relay))
 
 
 def overlay(
@@ -190,7 +194,7 @@ def overlay(
             return
         filters = [*here.other_filters]
         if not isinstance(there, str):
-            filters += [f"{each} on {node.meta.name}" for each in there.other_filters]
+            filters += [f"{packet_filter} on {node.meta.name}" for packet_filter in there.other_filters]
         walk.fail(
             "overlay",
             where,
@@ -227,16 +231,17 @@ def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, ba
     found = _peer_of(there, back.meta.id)
     problem = _entries(found, back) if found is not None else f"it does not know {back.meta.name}"
     problem = problem or next(
-        (f"the way back to {each.address}: {each.error}" for each in there.routes if each.error), ""
+        (f"the way back to {route.address}: {route.error}" for route in there.routes if route.error), ""
     )
-    strays = [each for each in there.routes if not each.error and each.device != there.tunnel.device]
+    strays = [route for route in there.routes if not route.error and route.device != there.tunnel.device]
     if problem:
         walk.fail("peer", where, problem, REPAIRED)
     elif strays:
         walk.fail(
             "peer",
             where,
-            f"the way back to {strays[0].address} goes by {strays[0].device}{_via(strays[0].gateway)}, not the overlay",
+            f"the way back to {strays[0].address} goes by "
+            f"{strays[0].device}{_format_gateway(strays[0].gateway)}, not the overlay",
             f"look for a route or rule of another program: `ip rule`, `ip route get {strays[0].address}`",
         )
     else:
@@ -245,8 +250,8 @@ def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, ba
 
 
 def _peer_of(seen: PathObservation, node_id: str) -> PeerObservation | None:
-    return next((each for each in seen.peers if each.node_id == node_id), None)
+    return next((peer for peer in seen.peers if peer.node_id == node_id), None)
 
 
-def _via(gateway: str) -> str:
+def _format_gateway(gateway: str) -> str:
     return f" via {gateway}" if gateway else ""

@@ -64,7 +64,9 @@ def _label(target: Target) -> str:
 
 
 def _walk(evidence: Evidence, walk: HopRecorder) -> None:
-    source, target, here = evidence.source, evidence.target, evidence.here
+    source = evidence.source
+    target = evidence.target
+    here = evidence.here
     name = source.node.meta.name
     if isinstance(here, str):
         walk.fail("source", name, f"the host {here}", "look at `fairway doctor` and `journalctl -u fairwayd` there")
@@ -111,12 +113,13 @@ def _to_host(evidence: Evidence, walk: HopRecorder, here: PathObservation) -> No
             f"the host is down: {node.state_message or 'not heard of'}",
             "look at its power, its network and `systemctl status fairwayd`",
         )
-    _between(evidence, walk, node, here, there)
+    _trace_overlay(evidence, walk, node, here, there)
     path.peer(walk, node, there, evidence.source.node)
 
 
 def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task: objects.Task) -> None:
-    source, node = evidence.source, evidence.nodes.get(task.node_id)
+    source = evidence.source
+    node = evidence.nodes.get(task.node_id)
     if node is None:
         walk.fail("peer", "", f"the host of {task.meta.name} is not known", "`fairway ps` shows where it is")
         return
@@ -125,7 +128,7 @@ def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task:
     local = node.meta.id == source.node.meta.id
     path.route(walk, name, evidence.target, source, node, task, here, there)
     if not local:
-        _between(evidence, walk, node, here, there)
+        _trace_overlay(evidence, walk, node, here, there)
     if isinstance(there, str):
         walk.fail(
             "peer", node.meta.name, f"the host {there}", "look at `fairway doctor`; its tasks may go on all the same"
@@ -137,10 +140,11 @@ def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task:
     hops.process(walk, node.meta.name, evidence.target, task, there)
 
 
-def _between(
+def _trace_overlay(
     evidence: Evidence, walk: HopRecorder, node: objects.Node, here: PathObservation, there: PathObservation | str
 ) -> None:
-    own, sites = evidence.source.node, evidence.sites
+    own = evidence.source.node
+    sites = evidence.sites
     path.tunnel(walk, own.meta.name, node, here)
     if sites is None or path_between(own, node, True) is Path.DIRECT:
         path.underlay(walk, own.meta.name, node, here)
@@ -155,5 +159,5 @@ def _filters_there(evidence: Evidence) -> list[str]:
     for key, there in evidence.there.items():
         node = evidence.nodes.get(ends.get(key, key))
         if not isinstance(there, str) and node is not None and node.meta.id != evidence.source.node.meta.id:
-            found |= dict.fromkeys(f"{each} on {node.meta.name}" for each in there.other_filters)
+            found |= dict.fromkeys(f"{packet_filter} on {node.meta.name}" for packet_filter in there.other_filters)
     return list(found)

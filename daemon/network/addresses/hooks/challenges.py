@@ -38,7 +38,8 @@ def present(provider: Provider, name: str, value: str, primary: Server | None) -
     lookup = _Lookup(primary)
     name = lookup.canonical(name)
     provider.add_text(name, value, TTL_S)
-    servers, began_s = lookup.name_servers(name), clock.monotonic_s()
+    servers = lookup.name_servers(name)
+    began_s = clock.monotonic_s()
     while True:
         answers = {server: _texts_at(addresses, name) for server, addresses in servers.items()}
         behind = sorted(server for server, texts in answers.items() if texts is not None and value not in texts)
@@ -58,12 +59,12 @@ def clean_up(provider: Provider, name: str, value: str, primary: Server | None) 
 def _texts_at(servers: Sequence[Server], name: str) -> list[str] | None:
     """Returns None if none of a name server's addresses answers."""
     for server in servers:
-        if (answer := _ask(server, name, "TXT")) is not None:
-            return [each.to_text().strip('"') for each in _records(answer, name, "TXT")]
+        if (answer := _query(server, name, "TXT")) is not None:
+            return [record.to_text().strip('"') for record in _records(answer, name, "TXT")]
     return None
 
 
-def _ask(server: Server, name: str, kind: str) -> dns.message.Message | None:
+def _query(server: Server, name: str, kind: str) -> dns.message.Message | None:
     with contextlib.suppress(dns.exception.DNSException, OSError, EOFError):
         query = dns.message.make_query(name, kind)
         answer, _ = dns.query.udp_with_fallback(query, server[0], QUERY_S_MAX, server[1])
@@ -75,7 +76,7 @@ def _ask(server: Server, name: str, kind: str) -> dns.message.Message | None:
 def _records(answer: dns.message.Message | None, name: str, kind: str) -> list[dns.rdata.Rdata]:
     wanted = dns.name.from_text(name), dns.rdatatype.from_text(kind)
     sets: list[dns.rrset.RRset] = answer.answer if answer is not None else []
-    return [record for each in sets if (each.name, each.rdtype) == wanted for record in each]
+    return [record for rrset in sets if (rrset.name, rrset.rdtype) == wanted for record in rrset]
 
 
 class _Lookup:
@@ -84,10 +85,10 @@ class _Lookup:
         if primary is not None:
             with contextlib.suppress(OSError):  # the provider says what is wrong with it
                 found = socket.getaddrinfo(*primary, type=socket.SOCK_DGRAM)
-                self._primaries = [(str(each[4][0]), primary[1]) for each in found]
+                self._primaries = [(str(address_info[4][0]), primary[1]) for address_info in found]
         self._servers = list(self._primaries)
         with contextlib.suppress(dns.exception.DNSException, OSError):
-            self._servers += [(str(each), 53) for each in dns.resolver.Resolver().nameservers]
+            self._servers += [(str(nameserver), 53) for nameserver in dns.resolver.Resolver().nameservers]
 
     def canonical(self, name: str) -> str:
         """Ignores the CNAME of a wildcard, which no longer covers a name once that has a record."""
@@ -100,13 +101,18 @@ class _Lookup:
 
     def name_servers(self, name: str) -> dict[str, list[Server]]:
         """Returns the addresses of the servers of the name's zone, by their names."""
-        labels, ports = name.split("."), dict(self._primaries)
+        labels = name.split(".")
+        ports = dict(self._primaries)
         zones = (self._find(".".join(labels[first:]), "NS") for first in range(len(labels) - 1))
         return {
-            server: [(each, ports.get(each, 53)) for kind in ("A", "AAAA") for each in self._find(server, kind)]
+            server: [
+                (server_address, ports.get(server_address, 53))
+                for kind in ("A", "AAAA")
+                for server_address in self._find(server, kind)
+            ]
             for server in next(filter(None, zones), [])
         }
 
     def _find(self, name: str, kind: str) -> list[str]:
-        answer = next((found for each in self._servers if (found := _ask(each, name, kind)) is not None), None)
-        return [each.to_text().removesuffix(".") for each in _records(answer, name, kind)]
+        answer = next((found for server in self._servers if (found := _query(server, name, kind)) is not None), None)
+        return [record.to_text().removesuffix(".") for record in _records(answer, name, kind)]

@@ -12,8 +12,11 @@ from daemon.network.addresses.hooks.web_api import TTL_S_MIN, ApiFailure, WebApi
 from proto.process.backoff import delay_after
 
 URL = "https://api.hetzner.cloud/v1"
-PER_PAGE, PAGES_MAX = 50, 200
-POLL_S, POLL_S_MAX, POLLS_MAX = 1.0, 8.0, 9  # DNS actions take about 20 s, and a project has 3,600 requests an hour
+PER_PAGE = 50
+PAGES_MAX = 200
+POLL_S = 1.0  # DNS actions take about 20 s, and a project has 3,600 requests an hour
+POLL_S_MAX = 8.0
+POLLS_MAX = 9
 
 
 class Hook:
@@ -24,11 +27,17 @@ class Hook:
         """Assigns the Floating IP that contains `address` to the host. An IPv6 Floating IP is a whole /64."""
         wanted = ipaddress.ip_address(address)
         floating = next(
-            (each for each in self._all("floating_ips") if wanted in ipaddress.ip_network(each["ip"])), None
+            (
+                floating_ip
+                for floating_ip in self._all("floating_ips")
+                if wanted in ipaddress.ip_network(floating_ip["ip"])
+            ),
+            None,
         )
         if floating is None:
             raise Failure(f"the token's project has no Floating IP {address}")
-        server, actions = self._server(host, host_address), f"/floating_ips/{floating['id']}/actions"
+        server = self._server(host, host_address)
+        actions = f"/floating_ips/{floating['id']}/actions"
         if floating["server"] == server:
             return
         try:
@@ -41,11 +50,12 @@ class Hook:
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records, one RRSet per type. Deletions come last."""
-        (rrsets, label), ttl_s = self._locate(name), max(ttl_s, TTL_S_MIN)
-        for kind, values in sorted(records.items(), key=lambda each: not each[1]):
+        (rrsets, label) = self._locate(name)
+        ttl_s = max(ttl_s, TTL_S_MIN)
+        for kind, values in sorted(records.items(), key=lambda item: not item[1]):
             path = f"{rrsets}/{label}/{kind}"
             old = self._rrset(path)
-            new = [{"value": f'"{each}"' if kind == "TXT" else each} for each in values]
+            new = [{"value": f'"{value}"' if kind == "TXT" else value} for value in values]
             if old is None:
                 if values:
                     self._act("POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new})
@@ -64,7 +74,8 @@ class Hook:
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
         rrsets, label = self._locate(name)
-        old, body = self._rrset(f"{rrsets}/{label}/TXT"), {"records": [{"value": f'"{value}"'}]}
+        old = self._rrset(f"{rrsets}/{label}/TXT")
+        body = {"records": [{"value": f'"{value}"'}]}
         if old is None or value not in _values(old):
             ttl = {"ttl": max(ttl_s, TTL_S_MIN)} if old is None else {}
             self._act("POST", f"{rrsets}/{label}/TXT/actions/add_records", {**body, **ttl})
@@ -77,7 +88,7 @@ class Hook:
     def _server(self, host: str, host_address: str) -> int:
         for server in self._api.get("/servers", name=host)["servers"]:
             return int(server["id"])
-        found = [each["id"] for each in self._all("servers") if host_address in _addresses(each)]
+        found = [server["id"] for server in self._all("servers") if host_address in _addresses(server)]
         if len(found) != 1:
             raise Failure(f"no server is named {host}, and {len(found)} have the address {host_address}")
         return int(found[0])
@@ -118,11 +129,11 @@ class Hook:
 
 
 def _addresses(server: Any) -> list[str]:
-    return [each["ip"] for each in (server["public_net"]["ipv4"], *server["private_net"]) if each]
+    return [item["ip"] for item in (server["public_net"]["ipv4"], *server["private_net"]) if item]
 
 
 def _values(rrset: Any) -> list[str]:
-    return [each["value"].strip('"') for each in rrset["records"]]
+    return [item["value"].strip('"') for item in rrset["records"]]
 
 
 def _error_of(body: Any) -> tuple[object, str]:

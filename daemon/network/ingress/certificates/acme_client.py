@@ -34,7 +34,8 @@ from spec.http.issuers import CHALLENGES, binding_key
 
 logger = logging.getLogger(__name__)
 
-REQUEST_S_MAX, HOOK_S_MAX = 20, 600
+REQUEST_S_MAX = 20
+HOOK_S_MAX = 600
 STEP_S_MAX = 600  # for validating, and again for signing: some CAs take minutes
 RETRY_AFTER_S_MAX = 31 * 86_400  # Let's Encrypt counts over a week
 Publish = Callable[[ChallengeKind.ValueType, str], None]  # returns when all hosts answer with this key authorization
@@ -105,14 +106,19 @@ def order(
 ) -> tuple[bytes, bytes]:
     """Orders a certificate; returns chain and key in PEM. `replaces_pem`: this server's last chain. Raises Refused."""
     kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
-    key, account = private_key_pem(new_private_key()), josepy.JWKEC(key=load_private_key(account_key))
-    with _connected(issuer, account) as (server, network), contextlib.ExitStack() as records:
+    key = private_key_pem(new_private_key())
+    account = josepy.JWKEC(key=load_private_key(account_key))
+    with _connect(issuer, account) as (server, network), contextlib.ExitStack() as records:
         _sign_in(server, network, issuer, eab_key)
         if replaces_pem and hasattr(server.directory, "renewalInfo"):
             network.replaces = _certificate_id(replaces_pem)
         placed = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
-        for pending in (each.body for each in placed.authorizations if each.body.status != messages.STATUS_VALID):
-            challenge = _offered(pending, CHALLENGES.words(kind))
+        for pending in (
+            authorization.body
+            for authorization in placed.authorizations
+            if authorization.body.status != messages.STATUS_VALID
+        ):
+            challenge = _find_challenge(pending, CHALLENGES.format_value(kind))
             proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
             if kind == CHALLENGE_KIND_DNS:
                 records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, proof))
@@ -126,7 +132,7 @@ def order(
 
 def renewal_info(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
     """Returns when to renew (None if the server does not say) and when to ask again, in Unix ms. Raises Refused."""
-    with _connected(issuer, None) as (server, _):
+    with _connect(issuer, None) as (server, _):
         renew, again = server.renewal_time(chain_pem.encode())
     return int(renew.timestamp() * 1000) if renew is not None else None, int(again.timestamp() * 1000)
 
@@ -136,11 +142,11 @@ def _deadline() -> datetime.datetime:
     return datetime.datetime.now() + datetime.timedelta(seconds=STEP_S_MAX)  # noqa: TID251
 
 
-def _offered(authorization: Any, word: str) -> Any:
-    for each in authorization.challenges:
-        if each.chall.to_partial_json()["type"] == word:
-            return each
-    raise Refused(f"the ACME server does not offer {word}", Kind.NOT_POSSIBLE)
+def _find_challenge(authorization: Any, challenge_type: str) -> Any:
+    for challenge in authorization.challenges:
+        if challenge.chall.to_partial_json()["type"] == challenge_type:
+            return challenge
+    raise Refused(f"the ACME server does not offer {challenge_type}", Kind.NOT_POSSIBLE)
 
 
 def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key: bytes) -> None:
@@ -183,9 +189,12 @@ def _certificate_id(chain_pem: str) -> str:
     """Returns the id of RFC 9773, section 4.1, or "" if the certificate does not name its issuer's key."""
     leaf = x509.load_pem_x509_certificate(chain_pem.encode())
     keys = (
-        each.value.key_identifier for each in leaf.extensions if isinstance(each.value, x509.AuthorityKeyIdentifier)
+        extension.value.key_identifier
+        for extension in leaf.extensions
+        if isinstance(extension.value, x509.AuthorityKeyIdentifier)
     )
-    key_id, serial = next(keys, None), leaf.serial_number
+    key_id = next(keys, None)
+    serial = leaf.serial_number
     serial_der = serial.to_bytes(serial.bit_length() // 8 + 1, "big", signed=True)
     return f"{josepy.encode_b64jose(key_id)}.{josepy.encode_b64jose(serial_der)}" if key_id else ""
 
@@ -199,7 +208,7 @@ def _unix_s(http_date: str) -> int | None:
 
 
 @contextlib.contextmanager
-def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[client.ClientV2, _Network]]:
+def _connect(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[client.ClientV2, _Network]]:
     with tempfile.NamedTemporaryFile("w") as authority:
         authority.write(issuer.ca_pem)
         authority.flush()
@@ -210,8 +219,13 @@ def _connected(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[cli
                     network.session.mount("https://", _PrivateCa(authority.name))
                 yield client.ClientV2(client.ClientV2.get_directory(issuer.directory, network), network), network
         except errors.ValidationError as error:
-            said = [each.error.detail for one in error.failed_authzrs for each in one.body.challenges if each.error]
-            raise Refused(f"the challenge failed: {'; '.join(map(str, said))}", Kind.NOT_POSSIBLE) from error
+            details = [
+                challenge.error.detail
+                for authorization in error.failed_authzrs
+                for challenge in authorization.body.challenges
+                if challenge.error
+            ]
+            raise Refused(f"the challenge failed: {'; '.join(map(str, details))}", Kind.NOT_POSSIBLE) from error
         except errors.TimeoutError as error:
             problem = f"{issuer.directory} did not complete the order within {STEP_S_MAX // 60} minutes"
             raise Refused(problem, Kind.UNAVAILABLE) from error

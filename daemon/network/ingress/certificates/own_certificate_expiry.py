@@ -13,26 +13,31 @@ from raft.store import Store
 from spec.formatting import utc_text
 from spec.http.certificates import bundle_in, is_in_order
 
-LEFT_MS_WARN, LIFETIME_LEFT_WARN = 14 * 86_400_000, 0.2  # whichever is less
+LEFT_MS_WARN = 14 * 86_400_000  # or LIFETIME_LEFT_WARN of the lifetime, whichever is less
+LIFETIME_LEFT_WARN = 0.2
 CLOCK_SKEW_MS_MAX = 300_000
 ContentOf = Callable[[str], bytes | None]  # by the id of a file
 
 
 def file_ids(tls: RouteTls) -> list[str]:
-    return [each.file_id for each in (tls.certificate, tls.key) if each.name]
+    return [file.file_id for file in (tls.certificate, tls.key) if file.name]
 
 
-def described(tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_unix_ms: int) -> OwnCertificate:
+def inspect_certificate(
+    tls: RouteTls, known: OwnCertificate, content_of: ContentOf, now_unix_ms: int
+) -> OwnCertificate:
     """Returns a certificate's dates (none if unreadable) and problem. Reuses those of `known` for the same files."""
     own = OwnCertificate(secret=tls.certificate.name, file_ids=file_ids(tls))
     if known.file_ids == own.file_ids and known.not_after_unix_ms:
-        own.not_before_unix_ms, own.not_after_unix_ms = known.not_before_unix_ms, known.not_after_unix_ms
+        own.not_before_unix_ms = known.not_before_unix_ms
+        own.not_after_unix_ms = known.not_after_unix_ms
     else:
         try:
-            bundle = bundle_in(*(content_of(each) or b"" for each in own.file_ids))
+            bundle = bundle_in(*(content_of(file_id) or b"" for file_id in own.file_ids))
         except (ValueError, Refused):
             return own
-        own.not_before_unix_ms, own.not_after_unix_ms = bundle.not_before_unix_ms, bundle.not_after_unix_ms
+        own.not_before_unix_ms = bundle.not_before_unix_ms
+        own.not_after_unix_ms = bundle.not_after_unix_ms
     if state := _state(own, now_unix_ms):
         own.problem = f"the certificate in secret {own.secret} {state}"
     return own
@@ -45,11 +50,11 @@ def is_valid(own: OwnCertificate, now_unix_ms: int) -> bool:
 def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: ContentOf, now_unix_ms: int) -> list[str]:
     """Returns warnings for a deploy or new secret version whose files have passed `check_contents`. Raises Refused."""
     found = []
-    for tls in {tuple(file_ids(each)): each for each in used}.values():
-        own = described(tls, OwnCertificate(), content_of, now_unix_ms)
+    for tls in {tuple(file_ids(route_tls)): route_tls for route_tls in used}.values():
+        own = inspect_certificate(tls, OwnCertificate(), content_of, now_unix_ms)
         if not own.not_after_unix_ms:
             continue
-        if not is_in_order(*(content_of(each) or b"" for each in own.file_ids)):
+        if not is_in_order(*(content_of(file_id) or b"" for file_id in own.file_ids)):
             require_level(
                 store, MONITORING_LEVEL, f"secret {own.secret}: files that do not begin with the site's certificate"
             )
@@ -60,7 +65,8 @@ def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: Con
 
 
 def _state(own: OwnCertificate, now_unix_ms: int) -> str:
-    start, end = own.not_before_unix_ms, own.not_after_unix_ms
+    start = own.not_before_unix_ms
+    end = own.not_after_unix_ms
     if now_unix_ms > end:
         return f"expired on {utc_text(end)}"
     if not is_valid(own, now_unix_ms):

@@ -20,7 +20,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.process.grpc_trio import call
 from raft.errors import MemberFault
-from raft.recovery import StoredMember, begin_anew, keep_copy, read_member
+from raft.recovery import StoredMember, keep_copy, read_member, start_new_log
 from raft.settings import Peer
 
 logger = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ class Survivor:
                 Kind.CONFLICT,
             )
         keep_copy(self.folder, self.kept)
-        begin_anew(self.folder, self.me, stored.store, stored.last_index, stored.term, self.now_unix_ms)
+        start_new_log(self.folder, self.me, stored.store, stored.last_index, stored.term, self.now_unix_ms)
         logger.warning("this member goes on as the only voter; the state as it was is in %s", self.kept)
 
 
@@ -76,7 +76,7 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
     if status.damaged and [peer.node_id for peer in stored.membership] == [own_id]:
         return _sole_voter_plan(stored, status.error)
     # A voter with a new log is up, but no part of any majority.
-    answers = {node_id: each for node_id, each in answers.items() if not _has_new_log(node_id, each)}
+    answers = {node_id: answer for node_id, answer in answers.items() if not _has_new_log(node_id, answer)}
     plan = recover_plan(stored, own_id, answers, heard_ms)
     names = {node.meta.id: node.meta.name for node in stored.store.table(objects.Node)}
     require_best_survivor(stored, answers, names)

@@ -46,7 +46,7 @@ from proto.rules.host_names import node_name_from_hostname
 from proto.rules.paths import ZONE_LABEL, is_stretched, zone_of
 from proto.store_pb2 import TransactionResult
 from raft.backup import read_backup
-from raft.recovery import begin_anew
+from raft.recovery import start_new_log
 from raft.settings import Peer
 from raft.snapshot import Snapshot
 from raft.store import Store
@@ -71,7 +71,7 @@ class Restored:
         membership = self.identity.membership
         me = Peer(membership.node_id, membership.address, self.config.raft.port)
         folder = self.config.host.state_folder / "raft"
-        begin_anew(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
+        start_new_log(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
         self.identity.save()
         certificate = load_certificate(self.reply.operator_certificate_pem)
         name = parse_peer(certificate_der(certificate), membership.cluster_id).name
@@ -79,7 +79,7 @@ class Restored:
         new_admins.remember(self.identity, name, key, self.now_unix_ms)
 
 
-def restored(
+def prepare_restore(
     config: Config,
     file: BinaryIO,
     request: control.RestoreRequest,
@@ -113,14 +113,15 @@ def restored(
     key = load_or_create_key(config.identity_folder)
     certificate = load_certificate(authority.sign_node(key.public_key(), cluster.meta.id, now_unix_ms))
     node = first_node(config, key.public_key(), validity_unix_ms(certificate)[1])
-    node.meta.name, node.address = name, address
+    node.meta.name = name
+    node.address = address
     node.meta.labels.update(request.labels)
     node.state_since_unix_ms = now_unix_ms
     node.description.CopyFrom(description)
     node.site_key = public_site_key(key)
     _inherit_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
     homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
-    sources = [each.meta.id for each in store.table(BackupTarget) if series_of(each) == origin.series]
+    sources = [target.meta.id for target in store.table(BackupTarget) if series_of(target) == origin.series]
     _resume_backups(store, request.HasField("source"), now_unix_ms)
     replaced = _replace_nodes(store, node, now_unix_ms)
     _rewrap_cluster_key(store, cluster_key, now_unix_ms)
@@ -141,7 +142,7 @@ def restored(
         _apply(store, TransactionBuilder().update(rules.with_node(store, cluster_of(store), node)), now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
     identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
-    for target in [deepcopy(each) for each in store.table(BackupTarget) if each.meta.id in sources]:
+    for target in [deepcopy(target) for target in store.table(BackupTarget) if target.meta.id in sources]:
         hosts = origin.hosts or host_access(identity, target)
         set_access(identity, target, request.source, hosts)  # the stored keys may be revoked
         _apply(store, TransactionBuilder().update(target), now_unix_ms)
@@ -160,7 +161,8 @@ def _inherit_site(store: Store, node: objects.Node, public_address: str, rehears
     if (twin := store.table(objects.Node).unique("name", node.meta.name)) is not None:
         node.meta.labels.setdefault(ZONE_LABEL, zone_of(twin))
         if not (public_address or rehearsal) and (twin.address, zone_of(twin)) == (node.address, zone_of(node)):
-            node.public_address, node.public_port = twin.public_address, twin.public_port
+            node.public_address = twin.public_address
+            node.public_port = twin.public_port
     rules.require_zone(store, node)
 
 

@@ -23,7 +23,7 @@ from proto.objects_pb2 import Volume
 from proto.storage_pb2 import VolumeSnapshot
 from spec.formatting import bytes_text
 from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
-from spec.volumes.storage import IMAGE, Can, capabilities, full_name
+from spec.volumes.storage import IMAGE, DriverCapability, capabilities, full_name
 from storage import population
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
@@ -47,7 +47,7 @@ class BackupMaker:
 
     async def back_up(self, work: BackupContext) -> BackupResult:
         problems: list[str] = []
-        dumps = any(each.HasField("dump") for each in work.job.hooks.values())
+        dumps = any(hook.HasField("dump") for hook in work.job.hooks.values())
         try:
             result = await (self._dump if dumps else self._copy)(work, problems)
         except StorageFailure as error:
@@ -63,8 +63,9 @@ class BackupMaker:
         """Backs up the dump and then the files, so that they include everything that the dump refers to."""
         if work.job.awaits_service:
             await self._wait_for_start(work)
-        job, hooked = work.job, work.hooked()
-        if (dumping := next((each for each in hooked if each[1].HasField("dump")), None)) is None:
+        job = work.job
+        hooked = work.hooked()
+        if (dumping := next((pair for pair in hooked if pair[1].HasField("dump")), None)) is None:
             advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
             raise StorageFailure(f"no task is running that could make the dump; start its service, or {advice}")
 
@@ -96,8 +97,8 @@ class BackupMaker:
         enter_phase(work.progress, "waits until the service has started")
         with trio.move_on_after(START_S_MAX), contextlib.suppress(StorageFailure):
             while True:
-                users = (each for each in work.users() if each.status.ready or each.status.health == HEALTH_UNHEALTHY)
-                started = {each.task.meta.id for each in users}
+                users = (user for user in work.users() if user.status.ready or user.status.health == HEALTH_UNHEALTHY)
+                started = {user.task.meta.id for user in users}
                 for task_id, hooks in work.hooked():
                     if task_id in started and hooks.HasField("dump"):
                         await self.hooks.check(task_id, hooks, drill=False)
@@ -117,7 +118,8 @@ class BackupMaker:
         result.files, result.bytes = result.snapshot.files, result.snapshot.bytes
 
     async def _copy(self, work: BackupContext, problems: list[str]) -> BackupResult:
-        job, volume = work.job, work.volume
+        job = work.job
+        volume = work.volume
         job.labels.link = ""
         enter_phase(work.progress, "preparing")
         async with self._files(volume) as path, contextlib.AsyncExitStack() as stack:
@@ -143,7 +145,8 @@ class BackupMaker:
     @contextlib.asynccontextmanager
     async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
         """Yields a temporary snapshot of a volume opened by `_files`. One left by a crash is deleted as unused."""
-        role, point = self.host.roles[volume.meta.id], VolumeSnapshot(id=SNAPSHOT_ID)
+        role = self.host.roles[volume.meta.id]
+        point = VolumeSnapshot(id=SNAPSHOT_ID)
         role.pinned.add(SNAPSHOT_ID)
         try:
             async with role.lock:
@@ -158,14 +161,15 @@ class BackupMaker:
 
 
 def _has_snapshots(volume: Volume) -> bool:
-    return volume.storage.driver == IMAGE and Can.SNAPSHOT in capabilities(volume.storage)
+    return volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
 
 
 async def _store(
     work: BackupContext, path: Path, labels: BackupSnapshot, dumped: list[str], dump_bytes: int = 0
 ) -> BackupResult:
     """Backs up the folder, except for `dumped`: the patterns of the files that a dump replaces."""
-    job, show = work.job, enter_phase(work.progress, "copying")
+    job = work.job
+    show = enter_phase(work.progress, "copying")
 
     def tell(done_bytes: int, total_bytes: int) -> None:
         show(done_bytes, total_bytes)
@@ -188,8 +192,8 @@ async def _read_back(work: BackupContext, result: BackupResult) -> None:
     """Reads the backup back, since restic does not rewrite data that it believes it has. Changes `result` in place."""
     enter_phase(work.progress, "reading the backup back")
     try:
-        for each in filter(None, (result.snapshot.id, result.snapshot.files_id)):
-            await work.repository.dump(each, "/", ignore)
+        for snapshot_id in filter(None, (result.snapshot.id, result.snapshot.files_id)):
+            await work.repository.dump(snapshot_id, "/", ignore)
     except ResticFailure as error:
         result.error = f"it relies on damaged data ({error}); see `fairway backup verify --from {work.job.run.target}`"
         result.snapshot.incomplete = True

@@ -74,7 +74,7 @@ def plan_schedules(draft: Draft) -> None:
         draft.edit(first).backup_status.first_drill_due = False  # without room, the next backup asks again
         draft.isolate(first.meta.id, _plan_first_drill, draft, first)
         return
-    for volume in sorted(volumes.where(_has_schedule), key=lambda each: each.backup_status.drill_due_unix_ms):
+    for volume in sorted(volumes.where(_has_schedule), key=lambda volume: volume.backup_status.drill_due_unix_ms):
         due_unix_ms = volume.backup_status.drill_due_unix_ms
         if due_unix_ms > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
@@ -94,13 +94,17 @@ def _plan_first_drill(draft: Draft, volume: Volume) -> None:
 
 
 def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
-    """A drill gets nothing that its service lacks, so only the tenant's limits apply. Raises Refused."""
+    """Checks that a drill is allowed.
+
+    A drill gets nothing that its service lacks, so only the tenant's limits apply. Raises Refused.
+    """
     cause = Cause("drill-backup", tenant_of(volume), volume.app)
     admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
 
 
 def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
-    store, snapshot = draft.store, volume.backup_status.good.snapshot
+    store = draft.store
+    snapshot = volume.backup_status.good.snapshot
     node = store.get(Node, volume.node_id) or Node()
     if RECIPES[service.spec.backup.recipe].in_memory:
         limit_bytes = service.spec.resources.memory_limit_bytes or node.description.memory_bytes
@@ -108,11 +112,13 @@ def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
             return False
     scratch = Volume(meta=Meta(tenant=volume.meta.tenant))
     if volume.storage.driver == IMAGE:
-        pool, scratch.storage.size_bytes = volume.pool, volume.storage.size_bytes
+        pool = volume.pool
+        scratch.storage.size_bytes = volume.storage.size_bytes
     else:
-        pool, scratch.storage.size_bytes = DEFAULT_POOL, need_of_dump(snapshot).wanted_bytes
-    pools = (each for each in node.description.storage.pools if each.name == pool)
-    if sum(draft.pools.left_bytes(node.meta.id, each) for each in pools) < ROOM_FACTOR * scratch.storage.size_bytes:
+        pool = DEFAULT_POOL
+        scratch.storage.size_bytes = need_of_dump(snapshot).wanted_bytes
+    pools = (candidate for candidate in node.description.storage.pools if candidate.name == pool)
+    if sum(draft.pools.left_bytes(node.meta.id, pool) for pool in pools) < ROOM_FACTOR * scratch.storage.size_bytes:
         return False
     task = Task(meta=scratch.meta, spec=_isolated_spec(store, service, volume, ""))
     return not (own_volume_refusal(draft, scratch) or Quotas(store.table(Tenant), store.table(Task)).refusal(task))
@@ -120,7 +126,8 @@ def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
 
 def _plan_schedule(draft: Draft, volume: Volume) -> bool:
     """Returns whether a drill begins."""
-    status, policy = volume.backup_status, volume.backup
+    status = volume.backup_status
+    policy = volume.backup
     following = parse(policy.drill_cron, policy.time_zone).next_after(draft.now_unix_ms)
     draft.edit(volume).backup_status.drill_due_unix_ms = following or 0
     if not status.drill_due_unix_ms or not status.HasField("good") or volume.removing or drill_of(draft.store, volume):
@@ -136,13 +143,15 @@ def _plan_schedule(draft: Draft, volume: Volume) -> bool:
 
 def drill_of(store: Store, volume: Volume) -> BackupRun | None:
     """Returns the volume's drill that is in progress, if any."""
-    runs = (each.backup_status.run for each in store.table(Volume).where(is_drill))
-    return next((each for each in runs if each.drill_of == volume.meta.id), None)
+    runs = (other.backup_status.run for other in store.table(Volume).where(is_drill))
+    return next((run for run in runs if run.drill_of == volume.meta.id), None)
 
 
 def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> BackupRun:
     """Starts a drill of the last good backup, or returns the one in progress. Raises Refused before any change."""
-    store, snapshot, name = draft.store, volume.backup_status.good.snapshot, full_name(volume)
+    store = draft.store
+    snapshot = volume.backup_status.good.snapshot
+    name = full_name(volume)
     require_level(store, RECOVERY_LEVEL, "drills")
     if (run := drill_of(store, volume)) is not None:
         return run
@@ -155,9 +164,12 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
     if loads and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
         raise Refused(f"the backup is a dump, and no service of volume {name} can load it", Kind.NOT_POSSIBLE)
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
-    run.drill_of, run.load, run.staged = volume.meta.id, loads, service is not None
+    run.drill_of = volume.meta.id
+    run.load = loads
+    run.staged = service is not None
     meta = Meta(id=draft.new_id(), name=f"drill-{run.id[-_NAME_CHARACTERS:].lower()}", tenant=volume.meta.tenant)
-    meta.created_unix_ms, meta.format = draft.now_unix_ms, volume.meta.format
+    meta.created_unix_ms = draft.now_unix_ms
+    meta.format = volume.meta.format
     scratch = Volume(meta=meta, app=(service or volume).app)
     scratch.backup_status.run.CopyFrom(run)
     scratch.backup_status.loading = run.staged
@@ -177,8 +189,9 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
     hooked = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
 
     def rank(service: Service) -> tuple[bool, bool, bool, str]:
-        hooks, mounts = hooked.get(service.meta.id), mounts_of(draft.store, service, volume)
-        only_reads = all(each.read_only for each in mounts)
+        hooks = hooked.get(service.meta.id)
+        mounts = mounts_of(draft.store, service, volume)
+        only_reads = all(mount.read_only for mount in mounts)
         return not (hooks and hooks.HasField("load")), hooks is None, only_reads, service.meta.name
 
     users = (service for service, _ in users_of(draft, volume) if not (service.removing or is_job(service.spec)))
@@ -187,14 +200,17 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
 
 def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
     """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
-    own, targets = spec_for(service, volume), {each.target for each in mounts_of(store, service, volume)}
+    own = spec_for(service, volume)
+    targets = {mount.target for mount in mounts_of(store, service, volume)}
     spec = one_off_spec(ServiceSpec(resources=own.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
         spec.resources.ClearField(name)
     spec.container.CopyFrom(own.container)
     for name in (*_HOST_ACCESS_FIELDS, "network_shared", "post_start", "pre_stop"):
         spec.container.ClearField(name)  # type: ignore[arg-type]
-    usual = (each for each in own.container.cap_add if not required_access(ContainerSpec(cap_add=[each])))
+    usual = (
+        capability for capability in own.container.cap_add if not required_access(ContainerSpec(cap_add=[capability]))
+    )
     spec.container.cap_add[:] = usual
     for mount in spec.container.mounts:
         if mount.target in targets:
@@ -203,7 +219,7 @@ def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str)
             mount.read_only = True
         elif mount.kind in (Mount.KIND_VOLUME, Mount.KIND_REMOTE):
             mount.CopyFrom(Mount(kind=Mount.KIND_VOLUME, target=mount.target))
-    hooked = any(each.meta.id == service.meta.id for each, _ in hooks_of(store, volume))
+    hooked = any(other.meta.id == service.meta.id for other, _ in hooks_of(store, volume))
     if hooked:
         spec.backup.CopyFrom(service.spec.backup)
     spec.backup.volume = scratch
@@ -214,7 +230,8 @@ def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
     """Removes the drill's service and `scratch` (changed in place), and records the result that `run` holds."""
     for service, _ in users_of(draft, scratch):
         draft.edit(service).removing = True
-    scratch.removing, scratch.backup_status.loading = True, False
+    scratch.removing = True
+    scratch.backup_status.loading = False
     if (volume := draft.store.get(Volume, run.drill_of)) is not None and not (run.result.postponed or run.cancelled):
         status = draft.edit(volume).backup_status
         status.drill.CopyFrom(run)

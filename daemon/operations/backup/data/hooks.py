@@ -22,11 +22,14 @@ from storage.restic.process import Feed, Write
 
 logger = logging.getLogger(__name__)
 
-BEFORE_S_MAX, AFTER_S_MAX, CHECK_S_MAX = 3600.0, 600.0, 600.0
+BEFORE_S_MAX = 3600.0
+AFTER_S_MAX = 600.0
+CHECK_S_MAX = 600.0
 DUMP_SILENCE_S_MAX = 1800.0
 _TIMEOUT_HINT = "; `timeout` in x-fairway.backup allows more"
 POLL_INTERVAL_S = 0.25
-OUTPUT_BYTES_MAX, CAUSE_CHARACTERS_MAX = 4096, 200
+OUTPUT_BYTES_MAX = 4096
+CAUSE_CHARACTERS_MAX = 200
 LOG_LINES_MAX = 20
 _ERROR = re.compile(r"\b(error|fatal)\b", re.IGNORECASE)
 
@@ -47,7 +50,7 @@ class Hooks:
     async def around(self, tasks: Sequence[TaskHooks], problems: list[str]) -> AsyncIterator[None]:
         """Runs the `before` and `after` hooks around the block, and appends failures of `after` to `problems`."""
         async with contextlib.AsyncExitStack() as stack:
-            for task_id, hooks in sorted(tasks, key=lambda each: each[0]):
+            for task_id, hooks in sorted(tasks, key=lambda item: item[0]):
                 if hooks.HasField("before") or hooks.HasField("after"):
                     await stack.enter_async_context(self._around_one(task_id, hooks, problems))
             yield
@@ -62,7 +65,7 @@ class Hooks:
         async def finish() -> None:
             """Runs `after`, even if the run is cancelled. If the daemon stops first, the next one runs it."""
             try:
-                if hooks.HasField("after") and (problem := await self._after(task_id, hooks.after)):
+                if hooks.HasField("after") and (problem := await self._run_after_hook(task_id, hooks.after)):
                     problems.append(problem)
             finally:
                 self._busy.pop(task_id).set()
@@ -81,7 +84,7 @@ class Hooks:
             with trio.CancelScope(shield=True):
                 await done.wait()
 
-    async def _after(self, task_id: str, hook: Hook) -> str:
+    async def _run_after_hook(self, task_id: str, hook: Hook) -> str:
         problem = ""
         try:
             await self._run_with_timeout(AFTER_S_MAX, "after", task_id, hook)
@@ -96,7 +99,7 @@ class Hooks:
         for path in sorted(self._folder.glob("*")):
             while not settled():  # noqa: ASYNC110 only after an interrupted backup
                 await trio.sleep(POLL_INTERVAL_S)
-            if problem := await self._after(path.name, Hook.FromString(path.read_bytes())):
+            if problem := await self._run_after_hook(path.name, Hook.FromString(path.read_bytes())):
                 logger.warning("task %s, after an interrupted backup: %s", path.name, problem)
 
     async def _run_with_timeout(
@@ -140,7 +143,8 @@ class Hooks:
     async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> list[str]:
         """Streams `feed` to the load command, and returns a recipe's notes for the operator. Time spent waiting for
         `feed` does not count against the timeout."""
-        stall_s, notes = hooks.timeout_ms / 1000 or math.inf, bytearray()
+        stall_s = hooks.timeout_ms / 1000 or math.inf
+        notes = bytearray()
 
         async def note(data: bytes) -> None:
             notes.extend(data[: OUTPUT_BYTES_MAX - len(notes)])
@@ -156,7 +160,7 @@ class Hooks:
 
         with trio.CancelScope() as stall:
             await self._run("load", task_id, hooks.load, note if hooks.recipe else None, timed_feed)
-            return ["".join(filter(str.isprintable, each)) for each in notes.decode(errors="replace").splitlines()]
+            return ["".join(filter(str.isprintable, line)) for line in notes.decode(errors="replace").splitlines()]
         raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_TIMEOUT_HINT}")
 
     async def _run(
@@ -164,7 +168,10 @@ class Hooks:
     ) -> None:
         """Runs a hook, sending its standard output to `write`. `feed` writes its input; if that fails, the command
         is killed and never sees end-of-file."""
-        said, fed, sending, code = b"", feed is None, False, None
+        output = b""
+        fed = feed is None
+        sending = False
+        code = None
         failure: Exception | None = None
 
         async def send(data: bytes) -> None:
@@ -203,7 +210,7 @@ class Hooks:
                     if write is not None and stream == "stdout":
                         await write(data)
                     else:
-                        said = (said + data)[-OUTPUT_BYTES_MAX:]
+                        output = (output + data)[-OUTPUT_BYTES_MAX:]
                 code = await session.wait()
             except Exception as error:  # kept from the nursery, which would wrap it
                 failure = error
@@ -212,7 +219,7 @@ class Hooks:
         if failure is not None:
             raise failure
         if code:
-            raise StorageFailure(f"the {name} command ended with exit code {code}: {_cause(said)}".removesuffix(": "))
+            raise StorageFailure(f"the {name} command ended with exit code {code}: {_cause(output)}".removesuffix(": "))
         if not fed:
             raise StorageFailure(f"the {name} command ended before it had read the whole backup")
 
@@ -223,6 +230,6 @@ def _time(seconds: float) -> str:
 
 def _cause(output: bytes) -> str:
     """Returns the first line that mentions an error, or else the last. Database clients print the statement last."""
-    lines = [each.strip() for each in output.decode(errors="replace").strip().split("\n")]
+    lines = [line.strip() for line in output.decode(errors="replace").strip().split("\n")]
     line = next(filter(_ERROR.search, lines), lines[-1])
-    return "".join(each for each in line[:CAUSE_CHARACTERS_MAX] if each.isprintable())
+    return "".join(character for character in line[:CAUSE_CHARACTERS_MAX] if character.isprintable())

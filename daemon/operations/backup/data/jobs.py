@@ -38,7 +38,7 @@ def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
 
 def _mounts_in(store: Store, service: Service, spec: ServiceSpec, volume: Volume) -> list[Mount]:
     found = (
-        (each, volume_of(store, service.meta.tenant, service.app, spec, each.source)) for each in named_mounts(spec)
+        (mount, volume_of(store, service.meta.tenant, service.app, spec, mount.source)) for mount in named_mounts(spec)
     )
     return [mount for mount, named in found if named is not None and named.meta.id == volume.meta.id]
 
@@ -47,10 +47,11 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
     """Yields each service whose hooks apply to this volume, with its recipe's commands filled in."""
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(Draft(store, 0, str), volume):
-        name, mounts = service.spec.backup.volume, mounts_of(store, service, volume)
-        meant = [each for each in mounts if not name or each.source in (name, f"{name}.{slot}")]
-        if service.spec.HasField("backup") and meant:
-            mount = min(meant, key=lambda each: len(each.subpath))
+        name = service.spec.backup.volume
+        mounts = mounts_of(store, service, volume)
+        matching = [mount for mount in mounts if not name or mount.source in (name, f"{name}.{slot}")]
+        if service.spec.HasField("backup") and matching:
+            mount = min(matching, key=lambda mount: len(mount.subpath))
             hooks = with_commands(service.spec.backup, service.spec.container, mount.target)
             for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):  # it dumps only what it sees
                 hooks.exclude[index] = posixpath.normpath(posixpath.join(mount.subpath, hooks.exclude[index]))
@@ -69,16 +70,19 @@ def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
-    cluster, status = own_cluster(store), status_of(subject)
+    cluster = own_cluster(store)
+    status = status_of(subject)
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
-    labels.history, labels.manual = history_of(cluster), not status.run.scheduled
+    labels.history = history_of(cluster)
+    labels.manual = not status.run.scheduled
     labels.stamp_unix_ms, labels.behind = status.stamp_unix_ms, status.HasField("ahead")
     return labels
 
 
 def job_of(store: Store, volume: Volume) -> BackupJob:
     """Returns the job for a host that has yet to accept the run, without the secrets of its target."""
-    status, current = volume.backup_status, feature_level_of(store) >= RECOVERY_LEVEL
+    status = volume.backup_status
+    current = feature_level_of(store) >= RECOVERY_LEVEL
     job = BackupJob(run=status.run, volume_id=volume.meta.id, labels=labels_of(store, volume))
     job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
     if current:
@@ -87,7 +91,8 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
     job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
-    job.reread, job.read_back = verification.damaged, verification.unrepaired
+    job.reread = verification.damaged
+    job.read_back = verification.unrepaired
     if (allowed := backup_quota_bytes(store, tenant_of(volume))) is not None:
         job.bytes_max = allowed
     for service, hooks in hooks_of(store, volume):
@@ -99,7 +104,7 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
             hooks.timeout_ms = _default_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)
         if job.run.load and hooks.HasField("load"):
-            job.subpaths.extend(clean_subpath(each.subpath) for each in mounts_of(store, service, volume))
+            job.subpaths.extend(clean_subpath(mount.subpath) for mount in mounts_of(store, service, volume))
     return job
 
 
@@ -128,7 +133,7 @@ def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
     for task in filter(alive, _tasks_of(draft, volume)):
         service = draft.store.get(Service, task.service_id)
         mounts = _mounts_in(draft.store, service, spec_of(task), volume) if service is not None else []
-        if any(PurePosixPath(each.subpath).is_relative_to(path) for each in mounts):
+        if any(PurePosixPath(mount.subpath).is_relative_to(path) for mount in mounts):
             stop_and_replace(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
 
 
@@ -140,16 +145,19 @@ def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, resta
     run = draft.edit(volume).backup_status.run
     run.node_id = node_id
     if run.staged and restarts > run.restarts:
-        run.restarts, run.restarted_unix_ms = restarts, draft.now_unix_ms
+        run.restarts = restarts
+        run.restarted_unix_ms = draft.now_unix_ms
         restart_users(draft, volume, f"volume {volume.meta.name} is restored")
 
 
 def ended_staged_task(store: Store, volume: Volume) -> Task | None:
     """Returns a task that has ended by itself on the data of a staged restore, if any."""
     run = volume.backup_status.run
-    for service, hooks in hooks_of(store, volume) if run.restarts else ():
-        for task in store.table(Task).by("service", service.meta.id) if hooks.HasField("load") or not run.load else ():
-            by_itself = ended(task) and not task.interrupted
-            if by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
-                return task
+    if run.restarts:
+        for service, hooks in hooks_of(store, volume):
+            if hooks.HasField("load") or not run.load:
+                for task in store.table(Task).by("service", service.meta.id):
+                    by_itself = ended(task) and not task.interrupted
+                    if by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
+                        return task
     return None

@@ -58,18 +58,19 @@ class Restorer:
         try:
             return await self.room.run(work, lambda: self._restore(work), lambda: self._stop(work, Stage(frozenset())))
         except (Refused, ResticFailure) as error:
-            if not any(isinstance(each, ResticFailure) for each in (error, error.__cause__)):
+            if not any(isinstance(cause, ResticFailure) for cause in (error, error.__cause__)):
                 raise
             verify = f"`fairway backup verify --from {work.job.run.target}`"
             raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
 
     async def _restore(self, work: BackupContext) -> BackupResult:
-        run, volume = work.job.run, work.volume
+        run = work.job.run
+        volume = work.volume
         target = VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=run.replace)
         if run.staged:
             async with self.imports.beside(target) as path:
                 await self.room.host.make_room(target.volume_id, run.restore.bytes)
-                result = await self._staged(work, path, target)
+                result = await self._restore_staged(work, path, target)
             await self.imports.wait_stored(result.trash_id)
             return result
         if run.path:
@@ -104,12 +105,13 @@ class Restorer:
             result.warnings.append(f"only missing files came back; use --replace to overwrite the {left} too")
         return result
 
-    async def _staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
-        run, result = work.job.run, BackupResult()
+    async def _restore_staged(self, work: BackupContext, path: Path, target: VolumeTarget) -> BackupResult:
+        run = work.job.run
+        result = BackupResult()
         await self._check_data_inside(work, path)
         fresh = await _unpack(work, path, work.excluded() if run.load else [])
         loads = run.load and not await _unpack_file_dump(work, fresh)
-        is_postgres = any(each.recipe == "postgres" for each in work.job.hooks.values())
+        is_postgres = any(hook.recipe == "postgres" for hook in work.job.hooks.values())
         settings = await trio.to_thread.run_sync(postgres_settings.hold_back, fresh, is_postgres) if loads else None
         await trio.to_thread.run_sync(server_folders.make_subpaths, fresh, work.job.subpaths)
         async with self._stage(work) as stage:
@@ -139,10 +141,11 @@ class Restorer:
     async def _check_data_inside(self, work: BackupContext, path: Path) -> None:
         """Raises StorageFailure if the volume is empty while the loading task has data in an anonymous one. That is
         then where the load would go, and only the volume's own data are set aside."""
-        run, task_ids = work.job.run, {task_id for task_id, hooks in work.hooked() if hooks.HasField("load")}
+        run = work.job.run
+        task_ids = {task_id for task_id, hooks in work.hooked() if hooks.HasField("load")}
         if not run.load or work.volume.backup_status.loading:
             return
-        for other in [each for each in self.view.volumes if each.anonymous.task_id in task_ids]:
+        for other in [volume for volume in self.view.volumes if volume.anonymous.task_id in task_ids]:
             if other.meta.created_unix_ms <= run.started_unix_ms and await trio.to_thread.run_sync(is_empty, path):
                 async with self.room.serving.files(other.meta.id) as data:
                     if not await trio.to_thread.run_sync(initial_files.is_unwritten, data):
@@ -150,7 +153,8 @@ class Restorer:
 
     @contextlib.asynccontextmanager
     async def _stage(self, work: BackupContext) -> AsyncIterator[Stage]:
-        job, volume_id = work.job, work.volume.meta.id
+        job = work.job
+        volume_id = work.volume.meta.id
         stage = self.gate.stages[volume_id] = Stage(
             frozenset(filter(lambda key: _takes_part(job.run, job.hooks[key]), job.hooks))
         )
@@ -171,8 +175,8 @@ class Restorer:
 
         def has_stopped() -> bool:
             run = (self.view.volume(work.volume.meta.id) or Volume()).backup_status.run
-            tasks = (each for each in self.view.tasks if uses(each, work.volume))
-            going = {each.meta.id for each in tasks if each.desired != DESIRED_STATE_RUNNING} | stage.task_ids
+            tasks = (task for task in self.view.tasks if uses(task, work.volume))
+            going = {task.meta.id for task in tasks if task.desired != DESIRED_STATE_RUNNING} | stage.task_ids
             heard = run.id != work.job.run.id or run.restarts >= work.progress.restarts
             return heard and not any(map(self.may_have, going))
 
@@ -198,12 +202,12 @@ class Restorer:
             while True:
                 if has_failed():
                     raise StorageFailure("its service has ended on the restored data")
-                ready = {each.task.meta.id for each in work.users() if each.status.ready} | self.gate.held
+                ready = {user.task.meta.id for user in work.users() if user.status.ready} | self.gate.held
                 for task_id, hooks in work.hooked():
                     if task_id in ready and is_meant(task_id) and _takes_part(work.job.run, hooks):
                         return task_id, hooks
                 await trio.sleep(POLL_S)
-        why = next((f" ({each.status.message})" for each in work.users() if each.status.message), "")
+        why = next((f" ({user.status.message})" for user in work.users() if user.status.message), "")
         raise StorageFailure(f"no task of its service has become healthy within {TASK_S_MAX / 60:.0f} minutes{why}")
 
     async def _load(self, work: BackupContext, loading: TaskHooks) -> BackupResult:
@@ -230,7 +234,7 @@ def _is_checked(work: BackupContext, task_id: str, hooks: BackupHooks) -> bool:
     asks_server = hooks.recipe in RECIPES and bool(RECIPES[hooks.recipe].ready)
     has_command = asks_server or (bool(work.job.run.drill_of) and hooks.HasField("check"))
     return has_command or any(
-        each.status.health == HEALTH_HEALTHY for each in work.users() if each.task.meta.id == task_id
+        user.status.health == HEALTH_HEALTHY for user in work.users() if user.task.meta.id == task_id
     )
 
 
@@ -239,9 +243,10 @@ async def _unpack(work: BackupContext, path: Path, exclude: list[str], only: str
     snapshot = work.job.run.restore
     fresh = await trio.to_thread.run_sync(volume_import.make_beside, path)
     if files_id := snapshot.files_id if snapshot.kind == DUMP else snapshot.id:
-        tell, top = enter_phase(work.progress, "restoring"), f"/{fresh.name}/"
+        tell = enter_phase(work.progress, "restoring")
+        top = f"/{fresh.name}/"
         await work.repository.restore(
-            files_id, fresh.parent, tell, [top + each for each in exclude], only and top + only
+            files_id, fresh.parent, tell, [top + pattern for pattern in exclude], only and top + only
         )
     if snapshot.kind == DUMP or only:
         await trio.to_thread.run_sync(volume_import.make_top, path)
@@ -259,18 +264,20 @@ async def _download_dump(work: BackupContext, fresh: Path) -> Path:
 async def _unpack_file_dump(work: BackupContext, fresh: Path) -> bool:
     """Unpacks a dump that consists of files, and returns whether it is one. Such a service keeps its own database: if
     it started without that, it might fail, or delete the files that no row refers to."""
-    hooks = next((each for _, each in sorted(work.job.hooks.items()) if each.HasField("load")), BackupHooks())
+    hooks = next((hook for _, hook in sorted(work.job.hooks.items()) if hook.HasField("load")), BackupHooks())
     names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
     if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where they belong
         return False
-    dump, subpath = await _download_dump(work, fresh), hooks.load.environment[SUBPATH]
+    dump = await _download_dump(work, fresh)
+    subpath = hooks.load.environment[SUBPATH]
     await trio.to_thread.run_sync(file_dumps.put_files, dump, fresh, subpath, names)
     return True
 
 
 async def _restore_as_files(work: BackupContext, path: Path) -> None:
     """Restores the backup as plain files; a dump becomes one file among the others."""
-    fresh, snapshot = await _unpack(work, path, []), work.job.run.restore
+    fresh = await _unpack(work, path, [])
+    snapshot = work.job.run.restore
     if snapshot.kind == DUMP:
         await trio.to_thread.run_sync(volume_import.add_file, await _download_dump(work, fresh), fresh)
     await trio.to_thread.run_sync(durable.sync_tree, fresh.parent)

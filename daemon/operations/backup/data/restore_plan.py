@@ -40,7 +40,7 @@ from raft.store import Store
 from spec.formatting import names_text, utc_text
 from spec.volumes.anonymous import normal_target
 from spec.volumes.backups import DUMP, ID_CHARACTERS, is_relative_path
-from spec.volumes.storage import Can, full_name
+from spec.volumes.storage import DriverCapability, full_name
 from spec.volumes.trash import in_trash
 
 PATH_BYTES_MAX = 4096
@@ -65,32 +65,34 @@ def choose(
     newest that the volume itself has made and that is neither known to be damaged nor behind an earlier one."""
     name = full_name(volume)
     if request.snapshot:
-        found = [each for each in snapshots if each.id.startswith(request.snapshot)]
+        found = [snapshot for snapshot in snapshots if snapshot.id.startswith(request.snapshot)]
         if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS:
-            words = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
-            raise Refused(words, Kind.NOT_FOUND)
+            message = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
+            raise Refused(message, Kind.NOT_FOUND)
         return found[0]
-    whole = [each for each in snapshots if not each.incomplete and (request.cluster or not each.foreign)]
+    whole = [
+        snapshot for snapshot in snapshots if not snapshot.incomplete and (request.cluster or not snapshot.foreign)
+    ]
     if request.at_unix_ms:
-        whole = [each for each in whole if each.unix_ms // 1000 <= request.at_unix_ms // 1000]
+        whole = [backup for backup in whole if backup.unix_ms // 1000 <= request.at_unix_ms // 1000]
     if request.cluster:
         require_one_history(whole)
-    whole = [each for each in whole if not each.damaged] or whole
+    whole = [backup for backup in whole if not backup.damaged] or whole
     if whole and not request.at_unix_ms:
-        whole = [each for each in whole if not each.behind] or whole
-        whole = [each for each in whole if each.history == whole[-1].history]
+        whole = [backup for backup in whole if not backup.behind] or whole
+        whole = [backup for backup in whole if backup.history == whole[-1].history]
         status = volume.backup_status
         for series in (status.ahead.series or series_of(volume), status.good.snapshot.series):
-            if own := [each for each in whole if each.series == series]:
+            if own := [backup for backup in whole if backup.series == series]:
                 return own[-1]
-    if not whole and (foreign := [each for each in snapshots if each.foreign]) and not request.cluster:
+    if not whole and (foreign := [snapshot for snapshot in snapshots if snapshot.foreign]) and not request.cluster:
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
     if not whole:
-        words = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
+        message = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
         reset = f"; to start empty: `fairway volume reset {name}`" * (
             lacks_data(volume) and not (snapshots or request.target)
         )
-        raise Refused(words + reset, Kind.NOT_FOUND)
+        raise Refused(message + reset, Kind.NOT_FOUND)
     return whole[-1]
 
 
@@ -108,13 +110,23 @@ def restore_choice(
             f"`fairway backup ls --volume {name}` with --backup ID, or those of an earlier cluster with --cluster",
             Kind.NOT_POSSIBLE,
         )
-    damaged = sum(each.damaged for each in snapshots if each.unix_ms > chosen.unix_ms and not each.foreign)
-    earlier = [each for each in snapshots if each.earlier_volume and not (each.incomplete or each.damaged)]
+    damaged = sum(
+        snapshot.damaged for snapshot in snapshots if snapshot.unix_ms > chosen.unix_ms and not snapshot.foreign
+    )
+    earlier = [
+        snapshot for snapshot in snapshots if snapshot.earlier_volume and not (snapshot.incomplete or snapshot.damaged)
+    ]
     good = volume.backup_status.good.snapshot
     meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
-    is_lost = meant and good.unix_ms > chosen.unix_ms and not any(each.id.startswith(good.id) for each in snapshots)
+    is_lost = (
+        meant and good.unix_ms > chosen.unix_ms and not any(snapshot.id.startswith(good.id) for snapshot in snapshots)
+    )
     before = earlier[-1] if earlier and not chosen.earlier_volume else None
-    behind = [each for each in snapshots if each.behind and each.unix_ms > chosen.unix_ms and not request.at_unix_ms]
+    behind = [
+        snapshot
+        for snapshot in snapshots
+        if snapshot.behind and snapshot.unix_ms > chosen.unix_ms and not request.at_unix_ms
+    ]
     return RestoreChoice(volume, chosen, damaged, before, good if is_lost else None, behind[-1] if behind else None)
 
 
@@ -132,14 +144,14 @@ def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
 def waiting_volumes(store: Store) -> list[Volume]:
     """Returns the volumes that `restore --all` applies to."""
     nodes = store.table(Node).by_id()
-    lacking = (each for each in store.table(Volume) if lacks_data(each) or is_orphaned(each, nodes))
-    return sorted((each for each in lacking if not is_running(each)), key=full_name)
+    without_data = (volume for volume in store.table(Volume) if lacks_data(volume) or is_orphaned(volume, nodes))
+    return sorted((volume for volume in without_data if not is_running(volume)), key=full_name)
 
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
     """Returns whether it is still unknown if the data is lost. Right after `cluster restore`, no host is ready yet."""
-    asked = [each for each, node in nodes.items() if node.state == NODE_STATE_READY]
-    unanswered = volume.HasField("search") and any(each not in volume.search.finds for each in asked)
+    asked = [node_id for node_id, node in nodes.items() if node.state == NODE_STATE_READY]
+    unanswered = volume.HasField("search") and any(node_id not in volume.search.finds for node_id in asked)
     return not asked or unanswered or is_orphaned(volume, nodes)
 
 
@@ -175,9 +187,10 @@ def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: Rest
         )
     if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
-    for service, hooks in hooks_of(draft.store, volume) if run.load else ():
-        if hooks.HasField("load") and (service.stopped or not (service.spec.replicas or is_global(service.spec))):
-            yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
+    if run.load:
+        for service, hooks in hooks_of(draft.store, volume):
+            if hooks.HasField("load") and (service.stopped or not (service.spec.replicas or is_global(service.spec))):
+                yield f"the service loads the dump, so the restore waits for {_scale_advice(service, volume)}"
 
 
 def _scale_advice(service: Service, volume: Volume) -> str:
@@ -193,14 +206,14 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
     for service, hooks in hooks_of(draft.store, volume):
         runs = service.spec.replicas and not service.stopped and not is_global(service.spec)
         if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
-            words = f"volume {full_name(volume)} has no task that could load its dump"
-            raise Refused(f"{words}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
+            message = f"volume {full_name(volume)} has no task that could load its dump"
+            raise Refused(f"{message}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
 
 
 def _check_not_hidden(draft: Draft, volume: Volume) -> None:
     """Raises Refused if an anonymous volume lies within the loading service's mount. The load would overwrite it."""
     for service in (service for service, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")):
-        above = tuple(f"{normal_target(each.target)}/" for each in mounts_of(draft.store, service, volume))
+        above = tuple(f"{normal_target(mount.target)}/" for mount in mounts_of(draft.store, service, volume))
         for inner in of_service(draft, service):
             owner = inner.anonymous
             if owner.target.startswith(above) and is_mounted(owner, service.spec, image_of(draft, service)):
@@ -231,17 +244,19 @@ def _waits_for_service(store: Store, volume: Volume) -> bool:
 def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
     name = full_name(volume)
     if is_running(volume):
-        words = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        message = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
+        raise Refused(message, Kind.NOT_POSSIBLE)
     if is_changing(volume):
         raise Refused(f"volume {name} {CHANGING}", Kind.NOT_POSSIBLE)
     if is_orphaned(volume, nodes) and not volume.HasField("search"):
-        words = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        message = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
+        raise Refused(message, Kind.NOT_POSSIBLE)
     if not volume.HasField("search") or replace:
         return
     finds = volume.search.finds
-    if unsure := sorted(node.meta.name for each, node in nodes.items() if each not in finds or finds[each].kind):
+    if unsure := sorted(
+        node.meta.name for node_id, node in nodes.items() if node_id not in finds or finds[node_id].kind
+    ):
         raise Refused(
             f"newer data of volume {name} may be on {names_text(unsure, 'hosts', 10)}. Start or join each host, or "
             "remove it with `fairway host rm --force HOST`; --replace restores regardless",
@@ -252,11 +267,12 @@ def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) 
 def _begin(
     draft: Draft, volume: Volume, snapshot: BackupSnapshot, request: RestoreVolumeRequest, nodes: Mapping[str, Node]
 ) -> BackupRun:
-    name, status = full_name(volume), volume.backup_status
+    name = full_name(volume)
+    status = volume.backup_status
     if _waits_for_service(draft.store, volume):
         status.ClearField("run")  # its host gives it up, and the schedule still owes it
     _check_restorable(volume, request.replace, nodes)
-    require(draft, volume, Can.FILES, "be restored")
+    require(draft, volume, DriverCapability.FILES, "be restored")
     if is_template(draft, volume):
         raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
     if not request.node:
@@ -271,7 +287,7 @@ def _begin(
     run.replace, run.path = request.replace, _checked_path(draft, snapshot, request)
     loading = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
     loads = run.load = snapshot.kind == DUMP and bool(loading) and not run.path
-    run.staged = loads and _is_staged(draft, snapshot, request, empty, any(each.recipe for each in loading))
+    run.staged = loads and _is_staged(draft, snapshot, request, empty, any(hooks.recipe for hooks in loading))
     if loads:
         _check_loader(draft, volume)
         check_alone(draft.store, volume)
@@ -294,7 +310,8 @@ def _begin(
         raise Refused(f"volume {name} is on another host already", Kind.NOT_POSSIBLE)
     if not volume.node_id and (wanted is not None or not loads):
         bind(draft, volume, wanted or _host_for(draft, volume, nodes))
-    status.awaited, status.loading = empty and not (loads or run.path), empty and loads
+    status.awaited = empty and not (loads or run.path)
+    status.loading = empty and loads
     status.run.CopyFrom(run)
     if holder_of(draft, volume) is None:
         clear_holder(volume)
@@ -306,7 +323,7 @@ def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]
     stem, _, slot = (name := full_name(volume)).rpartition(".")
     users = [service for service, _ in users_of(draft, volume)]
     hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
-    if users and all(is_global(each.spec) for each in users) and slot.isdecimal() and int(slot) not in hosts:
+    if users and all(is_global(user.spec) for user in users) and slot.isdecimal() and int(slot) not in hosts:
         others = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
         raise Refused(
             f"volume {name} is of a global service, and its host was removed. Restore it into the volume of another "
@@ -335,8 +352,10 @@ def _is_staged(
         raise Refused("a recipe loads its dump into a new database, so --in-place does not apply")
     whole = empty or bool(snapshot.files_id)
     if recipe and not whole:
-        words = "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
-        raise Refused(words, Kind.NOT_POSSIBLE)
+        message = (
+            "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
+        )
+        raise Refused(message, Kind.NOT_POSSIBLE)
     return whole and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL
 
 
@@ -349,14 +368,14 @@ def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
                 return nodes[other.node_id]
     why_not = dict(_refusals(draft, volume, nodes))
     if not (able := nodes.keys() - why_not.keys()):
-        reasons = "; ".join(sorted(f"{nodes[each].meta.name} {why}" for each, why in why_not.items())[:5])
+        reasons = "; ".join(sorted(f"{nodes[node_id].meta.name} {why}" for node_id, why in why_not.items())[:5])
         raise Refused(
             f"no host can take volume {full_name(volume)}: {reasons}. Name one with --host", Kind.NOT_POSSIBLE
         )
     counts = dict.fromkeys(nodes, 0)
-    for each in draft.volumes():
-        counts[each.node_id] = counts.get(each.node_id, 0) + 1
-    return nodes[min(able, key=lambda each: (counts[each], nodes[each].meta.name))]
+    for placed in draft.volumes():
+        counts[placed.node_id] = counts.get(placed.node_id, 0) + 1
+    return nodes[min(able, key=lambda node_id: (counts[node_id], nodes[node_id].meta.name))]
 
 
 def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:
@@ -364,7 +383,8 @@ def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterat
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(draft, volume):
         task = Task(app=service.app, service=service.meta.name, service_id=service.meta.id, spec=service.spec)
-        task.meta.tenant, task.generation = service.meta.tenant, service.generation
+        task.meta.tenant = service.meta.tenant
+        task.generation = service.generation
         task.slot = int(slot) if slot.isdecimal() else 1
         for node, against in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
             if is_global(service.spec) and node.network.ordinal != task.slot:

@@ -24,17 +24,19 @@ from proto.data_backups_pb2 import BackupResult, RestoreGrowth
 from proto.objects_pb2 import Volume
 from spec.formatting import bytes_text
 from spec.volumes.space import what_is_full
-from spec.volumes.storage import EXT4, IMAGE, Can, capabilities
+from spec.volumes.storage import EXT4, IMAGE, DriverCapability, capabilities
 from storage.errors import StorageFailure
 from storage.restic.process import ResticFailure
 from storage.trees import is_empty
 
 POLL_S = 0.1
 GROW_S_MAX = 1800.0  # ext4 is checked before it grows offline
-OFFLINE_TRIES_MAX, OFFLINE_PAUSE_S = 30, 2.0  # a transfer to a copy may still have the volume open
+OFFLINE_TRIES_MAX = 30  # a transfer to a copy may still have the volume open
+OFFLINE_PAUSE_S = 2.0
 RETRIES_MAX = 2
 # A server removes the file that did not fit, so the disk may never be seen full.
-SHORT_SHARE, SHORT_BYTES_MAX = 0.125, 128 << 20
+SHORT_SHARE = 0.125
+SHORT_BYTES_MAX = 128 << 20
 
 Stop = Callable[[], Awaitable[None]]
 
@@ -61,7 +63,8 @@ class RoomMaker:
 
     async def run(self, work: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
         """Runs a restore once it has room. `stop` stops the volume's tasks. Raises what both do, and StorageFailure."""
-        run, retries = work.job.run, 0
+        run = work.job.run
+        retries = 0
         async with self.serving.files(work.volume.meta.id) as path:
             need = await self._estimate(work, path)
         if obstacle := await self._provide(work, need, stop):
@@ -69,7 +72,7 @@ class RoomMaker:
         while True:
             free_bytes = await self._free_bytes(work)
             try:
-                return await self._watched(work, path, attempt)
+                return await self._load_watching_space(work, path, attempt)
             except FAILURES as error:
                 if not _lacked_space(work, error):
                     raise
@@ -94,7 +97,8 @@ class RoomMaker:
     async def _provide(self, work: BackupContext, need: Need, stop: Stop) -> str:
         """Grows the volume if it has less than is wanted, or else evicts entries of the trash. Returns why it cannot
         have the least, or ""."""
-        free_bytes, volume = await self._free_bytes(work), self._volume(work)
+        free_bytes = await self._free_bytes(work)
+        volume = self._volume(work)
         obstacle = f"only {bytes_text(free_bytes)} are free: {what_is_full(volume)}"
         if need.wanted_bytes:  # or the old data would be evicted as soon as they are in the trash
             spare_bytes = VOLUME_FREE_SHARE_MIN * (volume.size_bytes + max(need.wanted_bytes - free_bytes, 0))
@@ -141,7 +145,7 @@ class RoomMaker:
             await trio.sleep(POLL_S)
         return ""
 
-    async def _watched(self, work: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
+    async def _load_watching_space(self, work: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
         """Notes whether space runs short during a load, because each server has its own way to fail then."""
 
         async def watch() -> None:
@@ -167,7 +171,11 @@ class RoomMaker:
 
     async def _usage(self, work: BackupContext, path: Path) -> DiskUsage:
         """Measures the volume's own file system, or else that of its pool."""
-        role = self.host.roles.get(work.volume.meta.id) if Can.GROW in capabilities(work.volume.storage) else None
+        role = (
+            self.host.roles.get(work.volume.meta.id)
+            if DriverCapability.GROW in capabilities(work.volume.storage)
+            else None
+        )
         if role is not None and (status := await trio.to_thread.run_sync(role.driver.space)) is not None:
             return DiskUsage.of(status)
         return await trio.to_thread.run_sync(self.meter.usage, path)
@@ -190,4 +198,6 @@ def _is_short(usage: DiskUsage) -> bool:
 def _lacked_space(work: BackupContext, error: Exception) -> bool:
     if isinstance(error, Refused) and error.kind is Kind.EXHAUSTED:
         return True
-    return work.progress.short_of_space and not any(isinstance(e, ResticFailure) for e in (error, error.__cause__))
+    return work.progress.short_of_space and not any(
+        isinstance(cause, ResticFailure) for cause in (error, error.__cause__)
+    )

@@ -43,11 +43,12 @@ from proto.process import clock
 from runtime.errors import RuntimeFailure
 from runtime.images.store import ImageStore
 from spec.formatting import names_text
-from spec.volumes.backups import IMAGE, STATE, unreadable_words
+from spec.volumes.backups import IMAGE, STATE, describe_unreadable
 from storage.restic.process import ResticFailure, Write
 from storage.restic.repository import Repository
 
-STATE_FILE, IMAGE_FILE = "cluster.fairway-backup", "image.tar"
+STATE_FILE = "cluster.fairway-backup"
+IMAGE_FILE = "image.tar"
 _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 
@@ -69,32 +70,37 @@ class StateWriter:
         progress: BackupProgress,
     ) -> BackupResult:
         """Backs up the images and the state. If no host has an image, the run fails, but the state is still stored."""
-        labels, zone, lacking = deepcopy(labels), target.policy.time_zone, []
+        labels = deepcopy(labels)
+        zone = target.policy.time_zone
+        missing = []
         mark_damaged(snapshots := await repository.snapshots(), target)
-        whole = (each for each in snapshots if each.kind == IMAGE and not each.damaged)
-        stored = {each.images[0] for each in whole if each.cluster_id == labels.cluster_id}
-        loaded = (each for each in self.voter.store.table(Image) if not each.pulled_unix_ms)
-        names = {each.manifest_digest: each.meta.name for each in loaded if not is_project_files(each.meta.name)}
+        whole = (snapshot for snapshot in snapshots if snapshot.kind == IMAGE and not snapshot.damaged)
+        stored = {backup.images[0] for backup in whole if backup.cluster_id == labels.cluster_id}
+        loaded = (image for image in self.voter.store.table(Image) if not image.pulled_unix_ms)
+        names = {image.manifest_digest: image.meta.name for image in loaded if not is_project_files(image.meta.name)}
         for digest, name in sorted(names.items()):
             try:
                 if digest not in stored:
                     tell = enter_phase(progress, f"copying the image {name}")
                     await self.agent.ensure_fetched(digest, name, lambda _: None)
                     own = BackupSnapshot(kind=IMAGE, images=[digest])
-                    own.cluster_id, own.cluster_name = labels.cluster_id, labels.cluster_name
+                    own.cluster_id = labels.cluster_id
+                    own.cluster_name = labels.cluster_name
                     await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)
                 labels.images.append(digest)
             except (TaskFailure, RuntimeFailure):
-                lacking.append(name)
+                missing.append(name)
         labels.kind = STATE
         tell = enter_phase(progress, "copying the state")
         result = await repository.back_up_stream(STATE_FILE, partial(self._state, password), labels, zone, tell)
-        if lacking:
-            result.error = f"no host has {names_text(lacking, 'images')}; load or remove each. The rest is backed up"
+        if missing:
+            result.error = f"no host has {names_text(missing, 'images')}; load or remove each. The rest is backed up"
         return result
 
     async def _state(self, password: str, write: Write) -> None:
-        voter, seal, buffer = self.voter, passphrase.new_seal(), io.BytesIO()
+        voter = self.voter
+        seal = passphrase.new_seal()
+        buffer = io.BytesIO()
         key = await trio.to_thread.run_sync(passphrase.sealing_key, password.encode(), seal)
         envelope = backup_envelope.Envelope(buffer, seal, key)
         made = backup_pieces(voter.member, voter.identity, self.archives, seal, key, clock.unix_ms())
@@ -116,7 +122,9 @@ class StateWriter:
         index = json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()
         for path, data in (("oci-layout", b'{"imageLayoutVersion":"1.0.0"}'), ("index.json", index)):
             await write(tar_header(path, len(data)) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
-        sizes = {each["digest"]: each["size"] for each in (entry, document["config"], *document["layers"])}
+        sizes = {
+            descriptor["digest"]: descriptor["size"] for descriptor in (entry, document["config"], *document["layers"])
+        }
         for blob, size_bytes in sizes.items():
             await write(tar_header(f"blobs/{blob.replace(':', '/')}", size_bytes))
             async with contextlib.aclosing(self.images.read_blob(blob)) as chunks:
@@ -140,21 +148,23 @@ class StoredState:
     async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
         """Writes the backup to `file`, and returns its sealing key. Raises Refused, ResticFailure, OSError."""
         snapshots = await self._repository.snapshots()
-        states = of_cluster([each for each in snapshots if each.kind == STATE and not each.incomplete], request.cluster)
-        states = [each for each in states if not 0 < request.at_unix_ms // 1000 < each.unix_ms // 1000]
+        states = of_cluster(
+            [snapshot for snapshot in snapshots if snapshot.kind == STATE and not snapshot.incomplete], request.cluster
+        )
+        states = [state for state in states if not 0 < request.at_unix_ms // 1000 < state.unix_ms // 1000]
         if not states:
             when = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
             raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
         require_one_history(states)
-        if states[-1].behind and not request.at_unix_ms and (ahead := [each for each in states if not each.behind]):
+        if states[-1].behind and not request.at_unix_ms and (ahead := [state for state in states if not state.behind]):
             self.warnings.append(
                 "Check that your latest changes are there: later states were passed over, because the cluster had "
                 f"gone back in time. `--at {_format_time(states[-1].unix_ms)}` takes the last of them."
             )
             states = ahead
         if unreadable := await self._repository.unreadable_snapshots():
-            self.warnings.append(f"Check that your latest changes are there: {unreadable_words(unreadable)}.")
-        stored = {each.images[0]: each.id for each in snapshots if each.kind == IMAGE}
+            self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable)}.")
+        stored = {snapshot.images[0]: snapshot.id for snapshot in snapshots if snapshot.kind == IMAGE}
         self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
         hosts = await derived_access(self._open, request.source, await self._repository.identify())
         self.origin = Origin(states[-1].series, hosts if hosts.key_id else None)

@@ -14,7 +14,7 @@ from daemon.node.errors import Refused
 from daemon.node.rpc.service import Send
 from daemon.operations.backup.cluster.target_access import host_access, operator_access
 from daemon.operations.backup.data import passwords, retention, verification_plan
-from daemon.operations.backup.data.plan import running
+from daemon.operations.backup.data.plan import running_subjects
 from daemon.operations.backup.data.retries import result_of
 from daemon.operations.backup.data.target_locks import TargetLocks
 from daemon.operations.backup.data.targets import OpenRepository
@@ -57,7 +57,7 @@ class TargetMaintenance:
         self._paused_until_s.clear()
         self._packs.clear()
         targets = self._voter.store.table(BackupTarget)
-        self._locks.suspected = {each.meta.name for each in targets if each.verification.damaged}
+        self._locks.suspected = {target.meta.name for target in targets if target.verification.damaged}
 
     def note_changed(self, name: str, is_empty: bool) -> None:
         """Notes that a target was created or replaced. An empty repository needs no check after its first backup."""
@@ -67,7 +67,7 @@ class TargetMaintenance:
 
     def start_due(self, nursery: trio.Nursery) -> None:
         store = self._voter.store
-        in_use = {status_of(each).run.target for each in running(store)}
+        in_use = {status_of(subject).run.target for subject in running_subjects(store)}
         for target in () if is_rehearsal(store) else store.table(BackupTarget):
             if self._locks.is_reserved(name := target.meta.name):
                 continue
@@ -101,7 +101,8 @@ class TargetMaintenance:
         self._written.add(name)
         try:
             async with self._checking[name]:
-                before, now = self._packs.get(name), await repository.packs()
+                before = self._packs.get(name)
+                now = await repository.packs()
                 if before is None or not before <= now:
                     await repository.check()
                 self._packs[name] = now
@@ -124,7 +125,9 @@ class TargetMaintenance:
                 await trio.sleep(COMMIT_RETRY_S)
 
     async def _verify(self, target: BackupTarget, all_data: bool = False, send: Send | None = None) -> None:
-        name, target_id, started_unix_ms = target.meta.name, target.meta.id, clock.unix_ms()
+        name = target.meta.name
+        target_id = target.meta.id
+        started_unix_ms = clock.unix_ms()
 
         async def stop_backups() -> None:
             self._locks.suspected.add(name)
@@ -132,7 +135,8 @@ class TargetMaintenance:
                 raise ResticFailure("a backup is still writing to it")
 
         try:
-            own, hosts = operator_access(self._voter.identity, target), self._repository(target)
+            own = operator_access(self._voter.identity, target)
+            hosts = self._repository(target)
             await self._locks.backups_ended(name, WAIT_S_MAX)  # so that they are verified too
             self._written.discard(name)
             verifier = Verifier(self._voter.store, target, self._open(own), hosts, own.password, stop_backups, send)
@@ -153,7 +157,8 @@ class TargetMaintenance:
         identity = self._voter.identity
         async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, name)
-            own, hosts = operator_access(identity, target), host_access(identity, target)
+            own = operator_access(identity, target)
+            hosts = host_access(identity, target)
             keys = await passwords.add_keys(self._open, own, hosts, password)
             await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
             self.note_changed(name, is_empty=False)
@@ -168,10 +173,12 @@ class TargetMaintenance:
             repository = self._repository(target)
             retention.mark_damaged(listed := await repository.snapshots(), target)
             removed = choose(listed)
-            own = [each for each in listed if each.cluster_id == self._voter.identity.cluster_id]
+            own = [backup for backup in listed if backup.cluster_id == self._voter.identity.cluster_id]
             await retention.forget(repository, own, removed)
             await self._commit(lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed))
-            if {*target.verification.damaged_ids} <= {each.id[:ID_CHARACTERS] for each in removed}:  # or restic refuses
+            if {*target.verification.damaged_ids} <= {
+                backup.id[:ID_CHARACTERS] for backup in removed
+            }:  # or restic refuses
                 await self._prune(target)
         return removed
 
@@ -185,7 +192,8 @@ class TargetMaintenance:
         await self._commit(lambda draft: passwords.plan_keys_removed(draft, target))
 
     async def _retain(self, target: BackupTarget) -> None:
-        store, cluster_id = self._voter.store, self._voter.identity.cluster_id
+        store = self._voter.store
+        cluster_id = self._voter.identity.cluster_id
         if subjects := retention.due_at(store, target):
             done = await retention.forget_expired(self._repository(target), subjects, cluster_id, clock.unix_ms())
             await self._commit(lambda draft: retention.plan_retained(draft, target.meta.id, done))

@@ -60,7 +60,8 @@ def kept_host_password(identity: Identity, before: BackupTarget | None, access: 
 async def prepare(open_repository: OpenRepository, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
     """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
     repository is new. `kept`: see `kept_host_password`. Raises ResticFailure, OSError."""
-    own, initialised = open_repository(access), False
+    own = open_repository(access)
+    initialised = False
     await own.check_folder(initialised=False)
     try:
         repository_id = await own.identify()
@@ -69,7 +70,8 @@ async def prepare(open_repository: OpenRepository, access: BackupAccess, kept: s
             await own.initialise()
         except ResticFailure as error:
             raise ResticFailure(f"it can be neither opened ({unopened}) nor created ({error})") from None
-        repository_id, initialised = await own.identify(), True
+        repository_id = await own.identify()
+        initialised = True
     hosts = await derived_access(open_repository, access, repository_id, kept)
     if not hosts.key_id:
         try:
@@ -127,7 +129,8 @@ def plan_set(
     elif request.tenants:
         grant_target(draft.store, target, request.tenants)
     set_access(identity, target, request.access, hosts)
-    target.retention_problem, target.retention_failing_since_unix_ms = "", 0
+    target.retention_problem = ""
+    target.retention_failing_since_unix_ms = 0
     if before is not None and (is_empty or before.location != target.location):
         plan_due(draft, target.meta.id, SOON_MS)
         for volume in _backed_up_to(draft.store, target):
@@ -135,14 +138,14 @@ def plan_set(
                 draft.edit(volume).backup_status.due_unix_ms = draft.now_unix_ms
     elif before is not None:
         plan_recheck(draft, before)
-    for each in draft.store.table(BackupTarget):
-        if each.policy.cron:
-            draft.edit(each).status.due_unix_ms = draft.now_unix_ms
+    for existing in draft.store.table(BackupTarget):
+        if existing.policy.cron:
+            draft.edit(existing).status.due_unix_ms = draft.now_unix_ms
     return target
 
 
 def _backed_up_to(store: Store, target: BackupTarget) -> list[Volume]:
-    return [each for each in store.table(Volume) if each.backup_status.good.snapshot.target == target.meta.name]
+    return [volume for volume in store.table(Volume) if volume.backup_status.good.snapshot.target == target.meta.name]
 
 
 def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
@@ -157,25 +160,27 @@ def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
 
 def same_repository_warnings(store: Store, target: BackupTarget) -> list[str]:
     return [
-        f"the target {each.meta.name} has the same repository. When its password changes, give it to both: "
-        f"`fairway backup target create {each.meta.name} --replace`"
-        for each in store.table(BackupTarget)
-        if each.meta.id != target.meta.id and each.location.rstrip("/") == target.location.rstrip("/")
+        f"the target {existing.meta.name} has the same repository. When its password changes, give it to both: "
+        f"`fairway backup target create {existing.meta.name} --replace`"
+        for existing in store.table(BackupTarget)
+        if existing.meta.id != target.meta.id and existing.location.rstrip("/") == target.location.rstrip("/")
     ]
 
 
 def tenant_access_warnings(store: Store, target: BackupTarget) -> list[str]:
     """Warns of the volumes that name the target although their tenants may not use it."""
     name = target.meta.name
-    tenants = sorted({tenant_of(each) for each in store.table(Volume) if each.backup.target == name})
-    cut_off = (each for each in tenants if not may_use(store, target, each))
-    return [warning for each in cut_off for warning in stopped_backups(store, each, name)]
+    tenants = sorted({tenant_of(volume) for volume in store.table(Volume) if volume.backup.target == name})
+    cut_off = (tenant for tenant in tenants if not may_use(store, target, tenant))
+    return [warning for cut_off_tenant in cut_off for warning in stopped_backups(store, cut_off_tenant, name)]
 
 
 def plan_remove(draft: Draft, name: str) -> None:
     """Removes the target and leaves its repository as it is. Raises Refused."""
     target = find_target(draft.store, name)
-    users = [each for each in draft.store.table(Volume) if name in (each.backup.target, status_of(each).run.target)]
+    users = [
+        volume for volume in draft.store.table(Volume) if name in (volume.backup.target, status_of(volume).run.target)
+    ]
     if users:
         names = names_text(sorted(map(name_in_cluster, users)), "volumes")
         raise Refused(f"backup target {name} is used by {names}; change their files first", Kind.NOT_POSSIBLE)

@@ -33,7 +33,7 @@ def waits_for_turn(store: Store, subject: Subject) -> bool:
     if not isinstance(subject, Volume) or subject.backup_status.run.node_id or not is_counted(store, subject):
         return False
     own = subject.backup_status.run
-    runs = (each.backup_status.run for each in store.table(Volume).where(is_running) if _same_tenant(each, subject))
+    runs = (other.backup_status.run for other in store.table(Volume).where(is_running) if _same_tenant(other, subject))
     return any(
         run.node_id or (run.started_unix_ms, run.id) < (own.started_unix_ms, own.id)
         for run in runs
@@ -58,7 +58,8 @@ def check_duration(store: Store, volume: Volume, now_unix_ms: int) -> None:
 def check_room(store: Store, volume: Volume, target: BackupTarget, stored_bytes: int) -> None:
     """Raises Refused if the tenant's snapshots, of `stored_bytes`, and its failed backups have used up its quota."""
     tenant = tenant_of(volume)
-    allowed, abandoned = backup_quota_bytes(store, tenant), target.abandoned_bytes.get(tenant, 0)
+    allowed = backup_quota_bytes(store, tenant)
+    abandoned = target.abandoned_bytes.get(tenant, 0)
     if allowed is None or stored_bytes + abandoned < allowed:
         return
     left = f", and up to {bytes_text(abandoned)} from failed ones that the next clean-up frees" * bool(abandoned)
@@ -85,4 +86,5 @@ def plan_freeing(draft: Draft, target_id: str, tenant: str) -> None:
     target = draft.store.get(BackupTarget, target_id)
     if target is not None and tenant in target.abandoned_bytes:
         edited = draft.edit(target)
-        edited.unpruned, edited.pruned_unix_ms = True, 0
+        edited.unpruned = True
+        edited.pruned_unix_ms = 0

@@ -23,7 +23,9 @@ class ControlAccounts:
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
         store = await call.current_store()
         found = (
-            [accounts.redacted(accounts.find_account(store, request.name))] if request.name else accounts.listed(store)
+            [accounts.redacted(accounts.find_account(store, request.name))]
+            if request.name
+            else accounts.list_accounts_redacted(store)
         )
         return api.ListAccountsReply(accounts=found, now_unix_ms=clock.unix_ms())
 
@@ -39,7 +41,8 @@ class ControlAccounts:
         return await call.commit(lambda draft: accounts.plan_revoke(draft, request, call.actor, key))
 
     async def get_caller(self, _request: api.GetCallerRequest, call: Call) -> api.GetCallerReply:
-        cluster, rights = cluster_of(unfiltered(await call.current_store())), call.access.rights
+        cluster = cluster_of(unfiltered(await call.current_store()))
+        rights = call.access.rights
         return api.GetCallerReply(
             actor=rights.actor,
             grants=rights.grants,

@@ -19,17 +19,19 @@ class ControlAlerts:
     """Runs on the leader."""
 
     async def list_alerts(self, request: alerts.ListAlertsRequest, call: Call) -> alerts.ListAlertsReply:
-        store, now_unix_ms = await call.current_store(), clock.unix_ms()
-        reply, size_bytes = alerts.ListAlertsReply(), 0
+        store = await call.current_store()
+        now_unix_ms = clock.unix_ms()
+        reply = alerts.ListAlertsReply()
+        size_bytes = 0
         for alert in sort_alerts(store.table(alerts.Alert)):
             if request.app in ("", alert.app) and (request.resolved or is_open(alert)):
                 reply.alerts.append(alert)
                 if request.without_log_lines or (size_bytes := size_bytes + alert.ByteSize()) > DETAILED_BYTES_MAX:
                     reply.alerts[-1].ClearField("log_lines")
         reply.silences.extend(
-            each
-            for each in sorted(store.table(alerts.Silence), key=lambda each: each.ends_unix_ms)
-            if each.ends_unix_ms > now_unix_ms and (not request.app or each.app in ("", request.app))
+            silence
+            for silence in sorted(store.table(alerts.Silence), key=lambda silence: silence.ends_unix_ms)
+            if silence.ends_unix_ms > now_unix_ms and (not request.app or silence.app in ("", request.app))
         )
         return reply
 

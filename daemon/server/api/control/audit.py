@@ -26,16 +26,18 @@ IDLE_PAGE_S = 15.0  # an empty page tells a follower that the connection is aliv
 
 
 class ControlAudit:
-    """Any voter that is up to date lists records; the other methods run on the leader."""
+    """Implements the audit methods. Any voter that is up to date lists records; the other methods run on the leader."""
 
     def __init__(self, index: AuditIndex) -> None:
         self._index = index
 
     async def list_audit(self, request: audit.ListAuditRequest, call: Call, send: Send) -> None:
         _require_log(call.store)
-        index, revision = self._index, request.after_revision
+        index = self._index
+        revision = request.after_revision
         await index.catch_up()
-        last_revision, next_page_s = call.store.revision, trio.current_time()
+        last_revision = call.store.revision
+        next_page_s = trio.current_time()
         while True:
             added = index.added.next
             page = index.page(revision, partial(is_shown, call.store, call.access_now(), request))

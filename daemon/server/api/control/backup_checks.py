@@ -18,7 +18,7 @@ from daemon.state.tenants import name_in_cluster
 from proto.data_backups_pb2 import VerifyBackupsReply, VerifyBackupsRequest
 from proto.objects_pb2 import Volume
 from raft.store import Store
-from spec.volumes.backups import restore_words
+from spec.volumes.backups import describe_restore
 
 
 class ControlBackupChecks:
@@ -43,18 +43,19 @@ def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
     if request.volume:
         volumes = [*with_slots(store, find_volume(store, request.volume))]
     else:
-        volumes = [each for each in store.table(Volume) if not why_no_data(each)]
+        volumes = [volume for volume in store.table(Volume) if not why_no_data(volume)]
 
     def target_of(volume: Volume) -> str:
         return volume.backup_status.good.snapshot.target or volume.backup.target
 
-    if not (found := [each for each in volumes if target in ("", target_of(each))]):
+    if not (found := [volume for volume in volumes if target in ("", target_of(volume))]):
         raise Refused(f"no {'such ' * bool(request.volume)}volume is backed up to {target}", Kind.NOT_FOUND)
     return sorted(found, key=name_in_cluster)
 
 
 async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
-    reply, store = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True), call.store
+    reply = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True)
+    store = call.store
     while (other := drills.drill_of(store, volume)) is not None:
         if other.staged and other.restore.id == volume.backup_status.good.snapshot.id:
             break  # it shows all that a new one would
@@ -70,5 +71,5 @@ async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
     if ended.id != run.id:
         reply.message = "the drill was cancelled"
     else:
-        reply.message, reply.failed = ended.result.error or restore_words(ended), bool(ended.result.error)
+        reply.message, reply.failed = ended.result.error or describe_restore(ended), bool(ended.result.error)
     return reply

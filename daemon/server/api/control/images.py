@@ -20,7 +20,7 @@ from daemon.state.draft import Draft, Plan
 from daemon.state.images import SHARED
 from daemon.workloads.images.builds import importer_for, stated_build
 from daemon.workloads.images.plan import (
-    Arrived,
+    NewImage,
     one_matching,
     plan_arrival,
     plan_prune,
@@ -50,7 +50,9 @@ class ControlImageUpdates:
     async def check_images(self, request: CheckImagesRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
         services = [
-            each for each in store.table(objects.Service) if request.app in ("", each.app) and not each.removing
+            service
+            for service in store.table(objects.Service)
+            if request.app in ("", service.app) and not service.removing
         ]
         if request.app and not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
@@ -68,11 +70,15 @@ class ControlImages:
 
     async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
         first: control.LoadImageRequest = await receive() or control.LoadImageRequest()
-        build, limiter, node_id = stated_build(call.store, first), self._pulls.limiter, call.identity.node_id
+        build = stated_build(call.store, first)
+        limiter = self._pulls.limiter
+        node_id = call.identity.node_id
         importer = importer_for(call.store, storing_importer(call.access, first.app), first.name, build)
 
         def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
-            return lambda draft: plan_arrival(draft, importer, [Arrived(each, build=build) for each in images], node_id)
+            return lambda draft: plan_arrival(
+                draft, importer, [NewImage(image, build=build) for image in images], node_id
+            )
 
         async def admit(images: Sequence[LoadedImage]) -> None:
             await call.dry_run(arrival(images))
@@ -104,7 +110,8 @@ class ControlImages:
 
     async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
         """Pulls an image and streams progress. A disconnect cancels the pull, unless another caller waits for it."""
-        progress, ended = Progress(), trio.Event()
+        progress = Progress()
+        ended = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_send_progress, progress, send, ended)
             image, present = await self._pulls.pull(
@@ -149,7 +156,8 @@ async def _receive_archive(
     first: control.LoadImageRequest, receive: Receive, file: IO[bytes], reservation: Reservation
 ) -> str:
     """Returns the name that the caller gives the image."""
-    name, size_bytes = "", 0
+    name = ""
+    size_bytes = 0
     message: control.LoadImageRequest | None = first
     while message is not None:
         name = name or message.name

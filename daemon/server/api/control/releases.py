@@ -32,7 +32,8 @@ class ControlReleases:
 
     async def compare_releases(self, request: releases.CompareReleasesRequest, call: Call) -> control.PlanAppReply:
         store = await call.current_store()
-        app, cipher = find_app(store, request.app), variable_cipher(store, call.identity)
+        app = find_app(store, request.app)
+        cipher = variable_cipher(store, call.identity)
         pair = (require_specs(find_release(store, app, number)) for number in (request.before, request.after))
         reply = release_changes(*map(cipher.opened, pair))
         if not call.is_deployer_of(app.meta.tenant, app.meta.name):
@@ -43,10 +44,13 @@ class ControlReleases:
         asked = Rollback(request.to_release, request.run_jobs, call.actor, request.newest_secrets)
 
         def plan(draft: Draft) -> tuple[control.PlanAppReply, objects.App]:
-            app, cipher = _find_app(draft.store, request.app, "rollback"), variable_cipher(draft.store, call.identity)
+            app = _find_app(draft.store, request.app, "rollback")
+            cipher = variable_cipher(draft.store, call.identity)
             if call.has_committed(request.request_id) or _is_taken_back(draft.store, app, request.failed_release):
                 warnings = find_release(draft.store, app).warnings
-                return control.PlanAppReply(services_skipped=_skipped(draft.store, app), warnings=warnings), app
+                return control.PlanAppReply(
+                    services_skipped=_skipped_services(draft.store, app), warnings=warnings
+                ), app
             if request.failed_release:
                 return plan_failure(draft, app, request.failure, asked, cipher)
             return plan_rollback(draft, app, asked, cipher)
@@ -65,7 +69,7 @@ def _find_app(store: Store, name: str, command: str) -> objects.App:
         return find_app(store, name)
     except Refused as refused:
         if refused.kind is Kind.NOT_FOUND and any(
-            each.meta.name == name for each in caller_view(store).table(objects.Service)
+            service.meta.name == name for service in caller_view(store).table(objects.Service)
         ):
             raise Refused(
                 f"{name} is a service, not an app; run: fairway service {command} {name}", refused.kind
@@ -74,7 +78,7 @@ def _find_app(store: Store, name: str, command: str) -> objects.App:
 
 
 def urls_of(store: Store, app: objects.App) -> list[str]:
-    return [each.url for each in Urls(store).of(services_of(store, app).values())]
+    return [service_url.url for service_url in Urls(store).of(services_of(store, app).values())]
 
 
 def _is_taken_back(store: Store, app: objects.App, failed: int) -> bool:
@@ -86,5 +90,5 @@ def _is_taken_back(store: Store, app: objects.App, failed: int) -> bool:
     return True
 
 
-def _skipped(store: Store, app: objects.App) -> list[str]:
+def _skipped_services(store: Store, app: objects.App) -> list[str]:
     return sorted(name for name, service in services_of(store, app).items() if service.skipped)

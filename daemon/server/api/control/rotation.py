@@ -6,7 +6,7 @@ from daemon.access.call import Call
 from daemon.node.identity.authority import cluster_of
 from daemon.node.identity.certificates import PeerKind
 from daemon.operations.rotation.controller import RotationController, is_absent
-from daemon.operations.rotation.exposed import exposed
+from daemon.operations.rotation.exposed import exposed_objects
 from daemon.operations.rotation.plan import is_running, plan_start
 from daemon.state.draft import Draft
 from proto import objects_pb2 as objects
@@ -33,7 +33,8 @@ class ControlRotation:
         return await call.commit(plan)
 
     async def get_rotation(self, request: GetRotationRequest, call: Call) -> GetRotationReply:
-        store, now_unix_ms = unfiltered(await call.current_store()), clock.unix_ms()
+        store = unfiltered(await call.current_store())
+        now_unix_ms = clock.unix_ms()
         rotation = cluster_of(store).rotation
         reply = GetRotationReply(
             rotation=rotation,
@@ -46,5 +47,5 @@ class ControlRotation:
             cluster_id=call.identity.cluster_id,
         )
         if request.exposed:
-            reply.exposed.extend(exposed(store, rotation.started_unix_ms or now_unix_ms, now_unix_ms))
+            reply.exposed.extend(exposed_objects(store, rotation.started_unix_ms or now_unix_ms, now_unix_ms))
         return reply

@@ -11,35 +11,44 @@ from daemon.access.on_behalf import admit
 from daemon.node.errors import Kind, Refused
 from daemon.state import lookup
 from daemon.state.primaries import why_without_primary
-from daemon.workloads.deploy.serving import awaits_own_certificate, check_app_serving, concerns, needs_other_hosts
+from daemon.workloads.deploy.serving import (
+    affects_services,
+    awaits_own_certificate,
+    check_app_serving,
+    needs_other_hosts,
+)
 from daemon.workloads.releases.controller import advance_release
 from daemon.workloads.releases.listing import verdict_on
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest, PlannerFault
 
 WAIT_S_MAX = 5.0  # for each step
-POLL_INTERVAL_S_MIN, POLL_INTERVAL_S_MAX = 0.01, 0.2
+POLL_INTERVAL_S_MIN = 0.01
+POLL_INTERVAL_S_MAX = 0.2
 
 
 class ControlServing:
     """Runs on the leader."""
 
     async def check_serving(self, request: CheckServingRequest, call: Call) -> CheckServingReply:
-        store, leading = await call.current_store(), call.leading()
+        store = await call.current_store()
+        leading = call.leading()
         if request.release:
             app = lookup.find_app(store, request.app)
             await advance_release(call, app.meta.id, admit)
             return CheckServingReply(verdict=verdict_on(call.store, app, request.release), revision=call.store.revision)
-        services = [each for each in lookup.find_services(store, "", request.app) if not each.removing]
+        services = [service for service in lookup.find_services(store, "", request.app) if not service.removing]
         if not services:
             raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
-        services = [each for each in services if not each.stopped]
+        services = [service for service in services if not service.stopped]
         revision = store.revision
 
         def faults() -> list[PlannerFault]:
-            return [each for each in leading.faults.current(store).values() if concerns(store, each, services)]
+            return [
+                fault for fault in leading.faults.current(store).values() if affects_services(store, fault, services)
+            ]
 
         if any(map(needs_other_hosts, services)):
-            await _wait(lambda: not any(why_without_primary(store, each) for each in services))
+            await _wait(lambda: not any(why_without_primary(store, service) for service in services))
             await _wait(lambda: not awaits_own_certificate(store, services))
             revision = store.revision
             await _wait(lambda: leading.sessions.ask_to_confirm(revision))

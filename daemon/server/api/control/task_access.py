@@ -49,25 +49,25 @@ class ControlTaskAccess:
 
     async def stop_task(self, request: control.StopTaskRequest, call: Call) -> control.StopTaskReply:
         store = call.store
-        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
+        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
         task = lookup.running_task(store, request.target) if not running else running[0]
         if len(running) > 1:
-            names = ", ".join(sorted(f"{each.app}/{each.meta.name}" for each in running[:10]))
+            names = ", ".join(sorted(f"{task.app}/{task.meta.name}" for task in running[:10]))
             raise Refused(
                 f"{request.target} has {len(running)} running tasks ({names}): name one of them, or stop the service "
                 f"with `fairway service stop {task.app}/{task.service}`"
             )
         ended = deepcopy(with_spec(task))
         await call.audit(task)
-        ask = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
-        answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", ask)
+        host_request = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
+        answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", host_request)
         ended.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
         return control.StopTaskReply(task=ended, message=stop_message(ended, service, clock.unix_ms()))
 
     async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
         store = call.store
-        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _running(task)]
+        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
         if not running:
             lookup.running_task(store, request.target)  # raises with the reason
         if len(running) > TASKS_SIGNALLED_MAX:
@@ -83,8 +83,8 @@ class ControlTaskAccess:
         async def signal(task: objects.Task) -> None:
             name = f"{task.app}/{task.meta.name}"
             try:
-                ask = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
-                await call.forward_to(task.node_id, "SignalTask", ask)
+                host_request = control.SignalTasksRequest(task_id=task.meta.id, signal=request.signal)
+                await call.forward_to(task.node_id, "SignalTask", host_request)
                 reply.tasks.append(name)
             except Exception as error:
                 failures.append(f"{name}: {_message(error)}")
@@ -101,7 +101,7 @@ class ControlTaskAccess:
 
     async def read_usage(self, request: control.ReadUsageRequest, call: Call) -> control.ReadUsageReply:
         store = call.store
-        found = [task for task in _tasks_of(store, request.targets) if _running(task)]
+        found = [task for task in _tasks_of(store, request.targets) if _is_running(task)]
         by_node: dict[str, dict[str, objects.Task]] = {}
         for task in found:
             by_node.setdefault(task.node_id, {})[task.meta.id] = task
@@ -112,14 +112,17 @@ class ControlTaskAccess:
             node = store.get(objects.Node, node_id)
             name = node.meta.name if node is not None else node_id
             try:
-                ask = control.ReadUsageRequest(task_ids=list(tasks))
-                answer: control.ReadUsageReply = await call.forward_to(node_id, "ReadUsage", ask, timeout=USAGE_S_MAX)
+                host_request = control.ReadUsageRequest(task_ids=list(tasks))
+                answer: control.ReadUsageReply = await call.forward_to(
+                    node_id, "ReadUsage", host_request, timeout=USAGE_S_MAX
+                )
             except Exception as error:
                 reply.silent.append(f"{name}: {_message(error)}")
                 return
             for usage in answer.tasks:
                 task = tasks[usage.task_id]
-                usage.name, usage.node = f"{task.app}/{task.meta.name}", name
+                usage.name = f"{task.app}/{task.meta.name}"
+                usage.node = name
                 if call.caller.tenant == ALL_TENANTS:
                     usage.name = name_in_cluster(task)
                 reply.tasks.append(usage)
@@ -131,9 +134,9 @@ class ControlTaskAccess:
 
     async def list_processes(self, request: control.ListProcessesRequest, call: Call) -> control.ListProcessesReply:
         task = _running_task(call.store, request.target)
-        ask = control.ListProcessesRequest(task_id=task.meta.id)
+        host_request = control.ListProcessesRequest(task_id=task.meta.id)
         reply: control.ListProcessesReply = await call.forward_to(
-            task.node_id, "ListProcesses", ask, timeout=USAGE_S_MAX
+            task.node_id, "ListProcesses", host_request, timeout=USAGE_S_MAX
         )
         reply.name = f"{task.app}/{task.meta.name}"
         return reply
@@ -160,7 +163,8 @@ class ControlTaskAccess:
             raise Refused("the first message of a forwarded connection must contain its target")
         task = call.require_entry(_running_task(call.store, first.start.target))
         await call.audit(task)
-        first.start.task_id, first.start.address = task.meta.id, task.address
+        first.start.task_id = task.meta.id
+        first.start.address = task.address
 
         async def named(output: control.ForwardOutput) -> None:
             if output.HasField("connected"):
@@ -179,26 +183,26 @@ def _running_task(store: Store, target: str) -> objects.Task:
 def stop_message(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:
     """Returns a message that explains what the restart policy does about a task that has ended. Pure."""
     name = f"{task.app}/{task.meta.name}"
-    how = f"{name} has stopped (exit code {task.status.exit_code})"
+    summary = f"{name} has stopped (exit code {task.status.exit_code})"
     if service is None or service.removing:
-        return f"{how}; its service is being removed"
+        return f"{summary}; its service is being removed"
     if service.stopped:
-        return f"{how}; its service is stopped"
+        return f"{summary}; its service is stopped"
     if is_job(service.spec):
         restart = None if succeeded(task) else next_job_retry(task, now_unix_ms)
-        none = "its job has no further try for it"
+        no_restart = "its job has no further try for it"
     else:
         restart = next_restart(task, now_unix_ms)
-        none = f"its restart policy asks for no other; `fairway restart {name}` starts one"
+        no_restart = f"its restart policy asks for no other; `fairway restart {name}` starts one"
     if restart is None:
-        return f"{how}; {none}"
+        return f"{summary}; {no_restart}"
     wait_ms = max(restart.not_before_unix_ms - now_unix_ms, 0)
     soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
     if is_job(service.spec):
-        fewer = f"`fairway cancel {task.app}/{task.service}` ends the run"
+        stop_hint = f"`fairway cancel {task.app}/{task.service}` ends the run"
     else:
-        fewer = f"`fairway service stop {task.app}/{task.service}` stops the service"
-    return f"{how}; by its restart policy another one follows{soon} ({fewer})"
+        stop_hint = f"`fairway service stop {task.app}/{task.service}` stops the service"
+    return f"{summary}; by its restart policy another one follows{soon} ({stop_hint})"
 
 
 def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
@@ -216,7 +220,7 @@ def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
     return list(found.values())
 
 
-def _running(task: objects.Task) -> bool:
+def _is_running(task: objects.Task) -> bool:
     return task.status.state == objects.TASK_STATE_RUNNING and bool(task.node_id)
 
 

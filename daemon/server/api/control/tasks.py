@@ -44,9 +44,11 @@ class ControlTasks:
         return reply
 
     async def why(self, request: why_pb2.WhyRequest, call: Call) -> why_pb2.WhyReply:
-        from daemon.leader.orchestration.placement.explain import why  # loads the scheduler; only leaders need it
+        from daemon.leader.orchestration.placement.explain import (
+            explain_placement,  # loads the scheduler; only leaders need it
+        )
 
-        return why(await call.current_store(), request, clock.unix_ms())
+        return explain_placement(await call.current_store(), request, clock.unix_ms())
 
     async def watch_tasks(self, request: control.ListTasksRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
@@ -63,7 +65,8 @@ class ControlTasks:
                 if reply != before:
                     known = before if request.changes_only else None
                     sent = deepcopy(reply) if known is None else changes_between(known, reply)
-                    before, sent.revision = reply, revision
+                    before = reply
+                    sent.revision = revision
                     fill_specs(sent.tasks)
                     await send(sent)
                 await trio.sleep(WATCH_INTERVAL_S_MIN)
@@ -81,7 +84,8 @@ class ControlTasks:
         first: host.ExecInput | None = await receive()
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an exec must contain the command")
-        store, start = call.store, first.start
+        store = call.store
+        start = first.start
         task = (_attachable if start.attach else lookup.running_task)(store, start.task_id)
         start.task_id = call.require_entry(task, start.HasField("debug")).meta.id
         if start.HasField("debug"):

@@ -47,7 +47,7 @@ def service_view(store: Store, service: objects.Service) -> control.ServiceView:
     if may_hold_up_drains(service.spec):
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         tasks = store.table(objects.Task).by("service", service.meta.id)
-        reasons.update(words for _, words in drain_waits(service, tasks, nodes))
+        reasons.update(reason for _, reason in drain_waits(service, tasks, nodes))
     view.pending_reasons.extend(sorted(reasons))
     prefix = next((cluster.network.ipv6_prefix for cluster in store.table(objects.Cluster)), "")
     for address in filter(None, (service.vip, *(endpoint.address for endpoint in view.endpoints))):
@@ -73,7 +73,7 @@ def without_history(service: objects.Service) -> objects.Service:
 def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """Returns the requested tasks and services, oldest slot first. A task may be named in place of a service. The
     tasks are as stored, without specs; see daemon/server/api/task_replies.py."""
-    services, tasks = _listed(store, request)
+    services, tasks = _select_tasks(store, request)
     found = sorted(tasks, key=task_order)
     return control.ListTasksReply(
         tasks=found,
@@ -90,13 +90,14 @@ def is_paged(request: control.ListTasksRequest) -> bool:
 
 def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """Returns one page of tasks in id order, so that no change makes a later page skip or repeat a task."""
-    services, tasks = _listed(store, request)
+    services, tasks = _select_tasks(store, request)
     if request.node or request.service or request.app:
         tasks = sorted((task for task in tasks if task.meta.id > request.after), key=_id)
     page, more = _page(tasks, request.limit)
     fitting = sum(size <= PAGE_BYTES_MAX for size in accumulate(map(size_with_spec, page)))
     if request.limit and 0 < fitting < len(page):
-        page, more = page[:fitting], True
+        page = page[:fitting]
+        more = True
     return control.ListTasksReply(
         tasks=page,
         revision=store.revision,
@@ -141,7 +142,9 @@ def _nodes_of(store: Store, tasks: Iterable[objects.Task]) -> list[objects.Node]
     return list(filter(None, map(store.table(objects.Node).get, sorted({task.node_id for task in tasks}))))
 
 
-def _listed(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], Iterable[objects.Task]]:
+def _select_tasks(
+    store: Store, request: control.ListTasksRequest
+) -> tuple[list[objects.Service], Iterable[objects.Task]]:
     services, named = _asked_for(store, request)
     by_app = bool(request.app or request.service)
     ids = {service.meta.id for service in services if by_app}
@@ -183,7 +186,9 @@ def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[ob
         target = f"{request.app}/{request.service}" if request.app else request.service
         tasks = lookup.find_tasks(store, target)
         ids = {task.service_id for task in tasks}
-        return [each for each in store.table(objects.Service) if each.meta.id in ids], {task.meta.id for task in tasks}
+        return [service for service in store.table(objects.Service) if service.meta.id in ids], {
+            task.meta.id for task in tasks
+        }
 
 
 def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: int) -> control.NodeView:

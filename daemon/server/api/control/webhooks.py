@@ -27,7 +27,7 @@ class ControlWebhooks:
     async def test_webhooks(
         self, request: webhooks_pb2.TestWebhooksRequest, call: Call
     ) -> webhooks_pb2.TestWebhooksReply:
-        chosen = _chosen(call, list(request.names))
+        chosen = _webhooks_to_test(call, list(request.names))
         await call.audit(*chosen)
         reply = webhooks_pb2.TestWebhooksReply()
         async with trio.open_nursery() as nursery:
@@ -37,16 +37,16 @@ class ControlWebhooks:
         return reply
 
 
-def _chosen(call: Call, names: list[str]) -> list[Webhook]:
+def _webhooks_to_test(call: Call, names: list[str]) -> list[Webhook]:
     """Returns the webhooks to test. Heartbeat ones must be named, as a request reports all is well. Raises Refused."""
-    known = sorted(call.store.table(Webhook), key=lambda each: (each.meta.name, each.meta.tenant))
+    known = sorted(call.store.table(Webhook), key=lambda webhook: (webhook.meta.name, webhook.meta.tenant))
     for name in names:
-        if not any(name in (each.meta.name, each.meta.id) for each in known):
+        if not any(name in (webhook.meta.name, webhook.meta.id) for webhook in known):
             raise Refused(f"there is no webhook {name!r}; `fairway webhook ls` lists them", Kind.NOT_FOUND)
     if names:
-        return [each for each in known if each.meta.name in names or each.meta.id in names]
-    own = [each for each in known if gets_alerts(each) and (call.access.rights.is_admin or each.confined)]
-    own = [each for each in own if not each.confined or tenant_of(each) == call.tenant]
+        return [webhook for webhook in known if webhook.meta.name in names or webhook.meta.id in names]
+    own = [webhook for webhook in known if gets_alerts(webhook) and (call.access.rights.is_admin or webhook.confined)]
+    own = [webhook for webhook in own if not webhook.confined or tenant_of(webhook) == call.tenant]
     if not own:
         raise Refused(
             "no webhook gets alerts; add one, as in `fairway webhook create team --type slack --url URL`",
@@ -59,7 +59,8 @@ async def _try(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksRe
     """Sends a test alert. Receivers that track state also get its resolution, or an incident would stay open."""
     now_unix_ms = clock.unix_ms()
     alert = Alert(state=Alert.STATE_FIRING, since_unix_ms=now_unix_ms, fired_unix_ms=now_unix_ms, app=webhook.only_app)
-    alert.meta.id, alert.meta.name = new_id(), "test"
+    alert.meta.id = new_id()
+    alert.meta.name = "test"
     alert.subject_kind, alert.subject, alert.group = "webhook", webhook.meta.name, alert.meta.id
     alert.reason = f"{call.actor} ran `fairway alert test`; nothing is wrong"
     answer = await deliver(call, webhook, Message(firing=[alert]))

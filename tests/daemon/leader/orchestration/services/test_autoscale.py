@@ -18,7 +18,7 @@ from daemon.leader.orchestration.services.autoscale import (
     apply_decision,
     ask,
     decide,
-    needed,
+    needed_replicas,
 )
 from daemon.leader.orchestration.services.autoscale_loads import Load, LoadSmoother, Measure, loads_of
 from daemon.leader.orchestration.services.canary import value_in
@@ -64,7 +64,7 @@ def load(values: Sequence[float | None], target: float = 10.0, problem: str = ""
     ],
 )
 def test_what_a_load_asks_for(values: list[float | None], tasks: int | None) -> None:
-    assert needed(values, 10.0) == tasks
+    assert needed_replicas(values, 10.0) == tasks
 
 
 def test_the_measure_that_asks_for_most_counts_and_an_unknown_one_keeps_what_there_is() -> None:
@@ -230,7 +230,7 @@ def test_loads_are_of_slots_and_of_tasks_that_serve() -> None:
     cpu, connections = loads_of(made, tasks, loads)
     assert (cpu.measure.target, cpu.values) == (500.0, [200.0, 100.0, None, 100.0])
     assert connections.values == [6.0, 3.0, None, 3.0]
-    assert cpu.measure.words(300.0) == "0.3 CPU"
+    assert cpu.measure.format_value(300.0) == "0.3 CPU"
     made.spec.resources.cpu_reserved_millis = 200  # goes before the limit
     assert loads_of(made, tasks, {})[0].measure.target == 100.0
     made.traffic.generation, made.traffic.switched = 2, False
