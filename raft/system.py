@@ -46,6 +46,6 @@ class System:
     async def secure(
         self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool
     ) -> TlsConnection:
-        """Performs the TLS handshake; see `link.secured`."""
+        """Performs the TLS handshake; see `link.tls_handshake`."""
         context = tls.server_context() if server_side else tls.client_context()
         return await tls_handshake(plain, context, settings, server_side)

@@ -1,6 +1,6 @@
 """Computes which services policies let a service reach, and so resolve, outside its networks. Pure.
 
-This equals the verdict of `policy.World` over all protocols and ports; a test compares the two. Results are cached per
+This equals the verdict of `policy.PolicyEvaluator` over all protocols and ports; a test compares the two. Results are cached per
 service, since computing one scans all policies.
 """
 
