@@ -537,8 +537,9 @@ def _leaves_a_gap(slots: Slots, slot: int) -> bool:
 
 
 def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
-    """Returns whether updating the slot counts against `parallelism`."""
-    return any(map(serving, slots.wanted[slot] if slots.stop_first else slots.wanted[slot][-1:]))
+    """Returns whether updating the slot counts against `parallelism`. A task that is being moved counts too."""
+    tasks = slots.wanted[slot]
+    return any(serving(task) for task in tasks if slots.stop_first or task.generation == tasks[-1].generation)
 
 
 def _counts(

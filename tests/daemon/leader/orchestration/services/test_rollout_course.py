@@ -59,6 +59,18 @@ def test_so_many_tasks_are_replaced_at_once(parallelism: int, at_once: int) -> N
     assert rollout(model).state == Rollout.STATE_DONE
 
 
+def test_a_drain_does_not_let_an_update_replace_more_tasks_at_once() -> None:
+    model = deployed(updated(1), nodes=2)
+    model.change_node("host-1", availability=objects.AVAILABILITY_DRAINING)
+    model.plan()
+    model.deploy(app_spec(web=updated(2, parallelism=1)))
+    for _ in range(3):
+        model.plan()
+    assert sum(task.generation == model.service("web").generation for task in model.alive()) == 1
+    model.settle()
+    assert running(model) == ["2"] * 4 and set(model.hosts("web")) == {"host-2"}
+
+
 def test_a_delay_lies_between_a_group_that_has_settled_and_the_next() -> None:
     model = deployed(updated(1))
     model.deploy(app_spec(web=updated(2, parallelism=2, delay_ms=30_000)))
