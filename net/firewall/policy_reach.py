@@ -1,7 +1,7 @@
 """Computes which services policies let a service reach, and so resolve, outside its networks. Pure.
 
-This equals the verdict of `policy.PolicyEvaluator` over all protocols and ports; a test compares the two. Results are cached per
-service, since computing one scans all policies.
+This equals the verdict of `policy.PolicyEvaluator` over all protocols and ports; a test compares the two. Results are
+cached per service, since computing one scans all policies.
 """
 
 from __future__ import annotations

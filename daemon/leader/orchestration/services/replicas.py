@@ -21,14 +21,10 @@ Invariants, for each slot from 1 to replicas (for a global service: for each hos
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Iterable, Mapping, Sequence, Set
-from dataclasses import dataclass, field
-from functools import cached_property
 
 from daemon.leader.orchestration.placement.devices import has_devices
 from daemon.leader.orchestration.services.clean_slots import (
-    ServingTask,
     SlotPartition,
     changed_slots,
     partition_replicas,
@@ -41,7 +37,6 @@ from daemon.leader.orchestration.services.companions import (
 )
 from daemon.leader.orchestration.services.drain import waits_for_data
 from daemon.leader.orchestration.services.rollout import (
-    RolloutLimits,
     RolloutProgress,
     advance,
     begin_rollout,
@@ -53,6 +48,7 @@ from daemon.leader.orchestration.services.rollout import (
     waits_for_dependencies,
     waits_for_migration,
 )
+from daemon.leader.orchestration.services.slots import Slots, mark_dirty, observe_slots
 from daemon.leader.orchestration.services.stopping import older_task_at_stop, restores_older_tasks
 from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
@@ -74,7 +70,6 @@ from daemon.state.services import (
     hosts_of_slots,
     is_global,
     is_ordered,
-    kept_until_unix_ms,
     slot_removal_reason,
     slots_of,
     zone_of_slot,
@@ -103,69 +98,6 @@ from spec.volumes.anonymous import writable_files
 
 DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved
 IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches the new image
-START_MS_USUAL = 30_000  # a new task that takes longer may never get ready
-
-
-@dataclass
-class Slots:
-    """Holds a service with its wanted tasks by slot, oldest first."""
-
-    service: objects.Service
-    tasks: list[objects.Task]
-    wanted: dict[int, list[objects.Task]] = field(default_factory=dict)
-    halted: bool = False  # a task of the newest version has failed and is not up again
-    in_doubt: bool = False  # a task of the newest version has failed, is late, or has no image yet
-    failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
-    stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
-    gaps: set[int] = field(default_factory=set)  # slots that wait for that
-    limits: RolloutLimits = field(default_factory=lambda: limits_of_rollout(objects.Service(), 0))
-    kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
-    has_older: bool = False  # a wanted task may be of an older version
-    held_back: bool = False  # the new version waits for a service that it depends on
-    misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
-    last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
-    clean_fresh: int = 0  # of those, with the newest version
-
-    @property
-    def before_switch(self) -> bool:
-        """Returns whether traffic has yet to switch to the new tasks, so that all old ones must stay."""
-        return self.service.HasField("traffic") and not self.service.traffic.switched
-
-    @property
-    def stalled(self) -> bool:
-        """Returns whether the update is stalled, so that an old task that ends is replaced by the old version."""
-        return self.halted or self.limits.stopped or self.before_switch or self.held_back
-
-    @property
-    def needs_old(self) -> bool:
-        """Returns whether an old task that ends starts again, since the new version may be unable to take over."""
-        return self.stalled or self.in_doubt
-
-    @property
-    def stop_first(self) -> bool:
-        return self.limits.config.order == objects.UPDATE_ORDER_STOP_FIRST
-
-    def must_empty(self, slot: int) -> bool:
-        """Returns whether the update is stop-first and a task of the slot has not ended. That need not be the newest
-        task, which may be left from an unfinished update."""
-        running = any(assigned(task) and not ended(task) for task in self.wanted[slot])
-        return self.stop_first and (running or slot in self.stopping)
-
-    @property
-    def at_limit(self) -> bool:
-        """Returns whether no further slot may get the new version for now."""
-        fresh = (self.current(tasks[-1]) for tasks in self.wanted.values())
-        return self.stalled or self.clean_fresh + sum(fresh) >= self.limits.limit
-
-    @cached_property
-    def clean_template(self) -> list[objects.Task]:
-        """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
-        old = (slot.task for slot in self.rest.clean.values() if slot.generation != self.service.generation)
-        return heapq.nsmallest(1, old, key=age_key)
-
-    def current(self, task: objects.Task) -> bool:
-        return task.generation == self.service.generation
 
 
 def plan_service(
@@ -186,13 +118,13 @@ def plan_service(
         held = waits_for_migration(draft, service) or waits_for_dependencies(draft, service)
     if rest is not None:
         rest.mark_dirty(changed_slots(draft, service.meta.id))
-    slots = _observe(draft, service, planned, rest or SlotPartition())
+    slots = observe_slots(draft, service, planned, rest or SlotPartition())
     slots.held_back = held
     slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.rest.clean
     filled = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
-    _mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
+    mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
     if only is not None:
         filled = {slot for slot in only if slot in filled}
     remembered = filled
@@ -247,50 +179,6 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
         zone = zone_of_slot(service.spec, task.slot)
         if task.zone != zone and wanted(task) and task.slot <= service.spec.replicas and not draft.full:
             draft.edit(task).zone = zone
-
-
-def _observe(draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[ServingTask]) -> Slots:
-    slots = Slots(service, [], rest=rest)
-    slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    slots.clean_fresh = [clean_slot.generation for clean_slot in rest.clean.values()].count(service.generation)
-    slots.has_older = slots.clean_fresh < len(rest.clean)
-    _add_tasks(draft, slots, draft.tasks_of(service.meta.id, only))
-    return slots
-
-
-def _mark_dirty(draft: Draft, slots: Slots, clean: list[int]) -> None:
-    """Adds these clean slots to those that are planned."""
-    slots.clean_fresh -= sum(slots.current(slots.rest.clean[slot].task) for slot in clean)
-    slots.rest.mark_dirty(clean)
-    _add_tasks(draft, slots, draft.tasks_of(slots.service.meta.id, clean))
-
-
-def _add_tasks(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -> None:
-    new: dict[int, list[objects.Task]] = {}
-    for task in sorted(of_new_slots, key=age_key):
-        slots.tasks.append(task)
-        if task.status.started_unix_ms:
-            slots.last_started[task.slot] = task
-        if wanted(task):
-            new.setdefault(task.slot, []).append(task)
-            slots.has_older = slots.has_older or not slots.current(task)
-            if slots.current(task) and _has_failed(task) and not may_have_ended_with_owner(draft, task):
-                slots.failed.append(task)
-        elif assigned(task) and not ended(task):
-            slots.stopping.add(task.slot)
-    slots.wanted.update(new)
-    for tasks in new.values():
-        # By generation first: a retry of an old version may be younger than the new version's task.
-        tasks.sort(key=lambda task: (task.generation, *age_key(task)))
-        newest = tasks[-1]
-        failed = newest.attempt > 0 or newest.status.state in (
-            objects.TASK_STATE_FAILED,
-            objects.TASK_STATE_EXITED,
-        )
-        if slots.current(newest) and not serving(newest) and not done_well(newest):
-            late = draft.now_unix_ms - newest.meta.created_unix_ms >= START_MS_USUAL
-            slots.halted |= failed
-            slots.in_doubt |= failed or late or not slots.service.image_digest
 
 
 def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, objects.Node]) -> None:
@@ -524,7 +412,7 @@ def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, 
         if slot in closed or left:
             dirty.append(slot)
             left -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
-    _mark_dirty(draft, slots, dirty)
+    mark_dirty(draft, slots, dirty)
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
     if slots.clean_fresh < len(clean) and draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)  # the others may wait for their image
@@ -692,10 +580,3 @@ def _leaves(slots: Slots, task: objects.Task, nodes: Mapping[str, objects.Node])
 def _is_draining(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     node = nodes.get(task.node_id)
     return node is not None and node.availability == objects.AVAILABILITY_DRAINING
-
-
-def _has_failed(task: objects.Task) -> bool:
-    """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
-    if ended(task):
-        return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
-    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # else it is kept
