@@ -250,8 +250,8 @@ def _check_none_unclaimed(store: Store, node: objects.Node) -> None:
     if names := sorted(map(describe, unclaimed_data(store, node))):
         raise Refused(
             f"{node.meta.name} holds data that nobody has removed: {names_text(names, 'volumes', 10)}. Bring an entry "
-            "to its task with `fairway trash restore ID`, save a volume with `fairway volume export`, or give them up "
-            "with --force",
+            "to its task with `fairway trash restore ID`, save a volume with `fairway volume export` and then remove "
+            "it with `fairway volume rm`, or give them up with --force",
             Kind.NOT_POSSIBLE,
         )
 
