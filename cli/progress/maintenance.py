@@ -143,6 +143,8 @@ def progress_text(run: Maintenance, now_unix_ms: int) -> str:
     if not done or has_ended(run) or not (running or waiting):
         return text
     mean_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
+    if any(_took_ms(host, now_unix_ms) > 2 * mean_ms for host in running):  # it is unlike the others
+        return text
     left_ms = len(waiting) * (mean_ms + run.spec.pause_between_ms)
     left_ms += sum(max(mean_ms - _took_ms(host, now_unix_ms), 0) for host in running)
     return f"{text}, about {humanize.duration(max(left_ms // max(len(running), 1), 1000))} left"
