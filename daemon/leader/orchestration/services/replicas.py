@@ -354,6 +354,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     if fetching and len(fetching) == len(outdated):
         return
     counts = _counts(draft, slots, slot_count, len(outdated), unsettled, skipped_count)
+    slots.limits = limits_of_rollout(slots.service, slot_count)  # a traffic split may just have ended
     settled_unix_ms = slots.service.rollout.settled_unix_ms or draft.now_unix_ms
     if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
