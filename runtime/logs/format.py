@@ -72,6 +72,11 @@ class LineJoiner:
     def __init__(self) -> None:
         self._begun: dict[bool, tuple[LogLine, bytearray]] = {}  # by stream: its first record, and all text so far
 
+    @property
+    def has_unfinished(self) -> bool:
+        """Returns whether a line is waiting for its next record."""
+        return bool(self._begun)
+
     def feed(self, record: bytes) -> list[LogLine]:
         """Returns the lines that this record completes, each with the time of its first record.
 

@@ -52,11 +52,12 @@ class LogLines:
 
     async def _advance(self) -> bool:
         """Reads the next batch. Returns False at the end."""
-        if self._reader is None:
-            self._reader = await trio.to_thread.run_sync(LogReader, self.folder, self.choice, self.follow)
-        changed = self.change()  # before reading: no change goes unseen
-        lines = await trio.to_thread.run_sync(self._reader.read)
-        await self.pace(len(lines or ()))
+        async with self._pace.lock(self.choice.share):
+            if self._reader is None:
+                self._reader = await trio.to_thread.run_sync(LogReader, self.folder, self.choice, self.follow)
+            changed = self.change()  # before reading: no change goes unseen
+            lines = await trio.to_thread.run_sync(self._reader.read)
+            await self.pace(len(lines or ()))
         if lines is not None:
             self._pending.extend(filter(self.choice.has, lines))
             return True

@@ -6,6 +6,9 @@ few lines at a time keep the daemon busy long before.
 
 from __future__ import annotations
 
+import contextlib
+from weakref import WeakValueDictionary
+
 import trio
 
 from proto.process.leaky_bucket import LeakyBucket
@@ -21,6 +24,12 @@ class ReadPace:
 
     def __init__(self) -> None:
         self._buckets: dict[str, LeakyBucket] = {}
+        self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+
+    def lock(self, share: str) -> contextlib.AbstractAsyncContextManager[None]:
+        """Returns the lock to hold while reading and waiting. A read is charged when it is done, so without the lock
+        any number of new readers would each parse a batch before the first of them is delayed."""
+        return self._locks.setdefault(share, trio.Lock()) if share else contextlib.nullcontext()
 
     async def wait(self, share: str, lines: int = 0, busy_s: float = 0.0) -> None:
         """Charges a read to the budget `share`, if any, and waits as needed. `busy_s` is a search's CPU time."""

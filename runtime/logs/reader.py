@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -42,6 +43,7 @@ class LogReader:
         self.gap_count = 0  # times that files were deleted before they were read
         self._folder = folder
         self._snapshot = snapshot = snapshot or Snapshot(folder)
+        self._choice = choice
         self._joiner = LineJoiner()
         self._position = start or _start_position(folder, snapshot, choice)
         self._end = None if follow else Position(max(snapshot.numbers, default=0), snapshot.size_bytes)
@@ -50,7 +52,14 @@ class LogReader:
         """Returns the next batch of lines, which may be empty, or None at the current end."""
         if (records := self.read_records()) is None:
             return None
-        return [line for record in records.split(b"\n") for line in self._joiner.feed(record)]
+        batch = records.split(b"\n")
+        if self._choice.since_unix_ms and not self._joiner.has_unfinished:
+            batch = list(itertools.dropwhile(self._is_too_old, batch))
+        return [line for record in batch for line in self._joiner.feed(record)]
+
+    def _is_too_old(self, record: bytes) -> bool:
+        """Returns whether the record is a whole line from before the requested period. This is cheaper than parsing."""
+        return self._choice.side_of(record[: log_format.STAMP_LENGTH]) < 0 and not log_format.goes_on(record)
 
     def read_records(self) -> bytes | None:
         """Returns the next batch as raw records, or None at the current end."""
