@@ -12,31 +12,35 @@ from spec.secret_variables import PLACEHOLDER
 UNMOUNTED = "has no effect: no service mounts this volume"
 
 
-def check(root: Node, hidden: Mapping[str, tuple[str, ...]], findings: Findings) -> None:
-    """Reports inconsistencies. `root` has the enabled services; `hidden` maps the disabled ones to their profiles."""
+def check(root: Node, disabled: Mapping[str, tuple[str, ...]], findings: Findings) -> None:
+    """Reports inconsistencies. `root` has the enabled services; `disabled` maps the disabled ones to their profiles."""
     services = root.entries("services")
     for name, service in services.items():
         path: Path = ("services", name)
         if path in findings.refused:
             continue  # its errors have already been reported
-        _check_form(service, path, findings)
-        _check_parts(root, service, path, findings)
-        for other, dependency in service.entries("depends_on").items():
+        _check_settings(service, path, findings)
+        _check_references(root, service, path, findings)
+        for dependency_name, dependency in service.entries("depends_on").items():
             required = dependency.get("required")
             is_required = required is None or required.value is not False
-            below: Path = (*path, "depends_on", other)
-            if other in hidden and is_required:
-                profiles = ", ".join(hidden[other])
-                message = f"names the service {other!r}, which is there with --profile {profiles} only"
-                findings.refuse(dependency.place, below, message)
-            elif other not in services and other not in hidden and is_required:
-                findings.refuse(dependency.place, below, f"names the service {other!r}, which the file does not define")
+            dependency_path: Path = (*path, "depends_on", dependency_name)
+            if dependency_name in disabled and is_required:
+                profiles = ", ".join(disabled[dependency_name])
+                message = f"names the service {dependency_name!r}, which is there with --profile {profiles} only"
+                findings.refuse(dependency.place, dependency_path, message)
+            elif dependency_name not in services and dependency_name not in disabled and is_required:
+                findings.refuse(
+                    dependency.place,
+                    dependency_path,
+                    f"names the service {dependency_name!r}, which the file does not define",
+                )
     _check_definitions(root, findings)
     _check_container_names(services, findings)
     _check_cycles(services, findings)
 
 
-def _check_form(service: Node, path: Path, findings: Findings) -> None:
+def _check_settings(service: Node, path: Path, findings: Findings) -> None:
     image = service.get("image")
     if (image is None or not image.value) and not any(key in service.value for key in ("build", "provider")):
         findings.refuse(service.place, path, "has neither an image nor a build section")
@@ -63,78 +67,93 @@ def _check_form(service: Node, path: Path, findings: Findings) -> None:
 def _check_definitions(root: Node, findings: Findings) -> None:
     """Checks that external volumes have no settings, and that each config and secret has exactly one source."""
     for kind in ("volumes", "secrets", "configs"):
-        for name, part in root.entries(kind).items():
-            external = part.get("external")
+        for name, definition in root.entries(kind).items():
+            external = definition.get("external")
             path = (kind, name)
             is_external = external is not None and external.value is True
             if path in findings.refused:
                 continue
             if kind == "volumes":
-                others = [key for key in part.value if key not in ("name", "external") and not key.startswith("x-")]
-                if is_external and others:
-                    message = f"cannot stand beside external: true; {', '.join(others)} is up to whoever has the volume"
-                    findings.refuse(part.value[others[0]].place, (*path, others[0]), message)
+                extra_keys = [
+                    key for key in definition.value if key not in ("name", "external") and not key.startswith("x-")
+                ]
+                if is_external and extra_keys:
+                    message = (
+                        f"cannot stand beside external: true; {', '.join(extra_keys)} is up to whoever has the volume"
+                    )
+                    findings.refuse(definition.value[extra_keys[0]].place, (*path, extra_keys[0]), message)
                 continue
-            sources = [key for key in ("file", "environment", "content") if key in part.value]
+            sources = [key for key in ("file", "environment", "content") if key in definition.value]
             if len(sources) > 1:
                 message = f"has {' and '.join(sources)}; keep one of them"
-                findings.refuse(part.place, path, message)
+                findings.refuse(definition.place, path, message)
             elif (
-                not sources and not is_external and "driver" not in part.value and not part.at("x-fairway", "generate")
+                not sources
+                and not is_external
+                and "driver" not in definition.value
+                and not definition.at("x-fairway", "generate")
             ):
-                findings.refuse(part.place, path, "needs file, environment or content, or external: true")
+                findings.refuse(definition.place, path, "needs file, environment or content, or external: true")
 
 
 def _check_container_names(services: Mapping[str, Node], findings: Findings) -> None:
-    known: dict[str, str] = {}
+    service_by_name: dict[str, str] = {}
     for name, service in services.items():
-        declared = service.get("container_name")
-        if declared is not None and declared.value and known.setdefault(str(declared.value), name) != name:
-            message = f"{declared.value!r} is the name of services.{known[declared.value]} too"
-            findings.refuse(declared.place, ("services", name, "container_name"), message)
+        container_name = service.get("container_name")
+        if (
+            container_name is not None
+            and container_name.value
+            and service_by_name.setdefault(str(container_name.value), name) != name
+        ):
+            message = f"{container_name.value!r} is the name of services.{service_by_name[container_name.value]} too"
+            findings.refuse(container_name.place, ("services", name, "container_name"), message)
 
 
-def _check_parts(root: Node, service: Node, path: Path, findings: Findings) -> None:
+def _check_references(root: Node, service: Node, path: Path, findings: Findings) -> None:
     references: list[tuple[str, Node, Path]] = []  # (kind, referenced name, path of the reference)
     for name, entry in service.entries("networks").items():
         references.append(("networks", Node(name, entry.place), (*path, "networks", name)))
     for kind in ("volumes", "configs", "secrets"):
-        listed = service.get(kind)
-        for index, entry in enumerate(listed.value if listed is not None else ()):
+        mounts = service.get(kind)
+        for index, entry in enumerate(mounts.value if mounts is not None else ()):
             source = entry.get("source")
-            form = entry.get("type")
-            if source is not None and source.value and (kind != "volumes" or form is None or form.value == "volume"):
+            mount_type = entry.get("type")
+            if (
+                source is not None
+                and source.value
+                and (kind != "volumes" or mount_type is None or mount_type.value == "volume")
+            ):
                 references.append((kind, source, (*path, kind, index)))
     secrets = service.at("build", "secrets")
     for index, entry in enumerate(secrets.value if secrets is not None else ()):
         if (source := entry.get("source")) is not None:
             references.append(("secrets", source, (*path, "build", "secrets", index)))
-    for kind, node, below in references:
+    for kind, node, reference_path in references:
         if node.value not in root.entries(kind):
             message = f"names the {kind[:-1]} {node.value!r}, which the file does not define under {kind}"
-            findings.refuse(node.place, below, message)
+            findings.refuse(node.place, reference_path, message)
 
 
 def _check_cycles(services: Mapping[str, Node], findings: Findings) -> None:
     finished: set[str] = set()
     for start in services:
-        trail: dict[str, None] = {}  # in order
+        current_path: dict[str, None] = {}  # used as an ordered set
         stack = [(start, False)]
         while stack:
             name, leaving = stack.pop()
             if leaving:
-                del trail[name]
+                del current_path[name]
                 finished.add(name)
-            elif name in trail:
-                names = list(trail)
-                loop = [*names[names.index(name) :], name]
-                dependency = services[loop[-2]].entries("depends_on")[name]
-                message = f"depends on itself: {' -> '.join(loop)}"
-                findings.refuse(dependency.place, ("services", loop[-2], "depends_on", name), message)
+            elif name in current_path:
+                names = list(current_path)
+                cycle = [*names[names.index(name) :], name]
+                dependency = services[cycle[-2]].entries("depends_on")[name]
+                message = f"depends on itself: {' -> '.join(cycle)}"
+                findings.refuse(dependency.place, ("services", cycle[-2], "depends_on", name), message)
             elif name in services and name not in finished:
-                trail[name] = None
+                current_path[name] = None
                 stack.append((name, True))
-                stack.extend((other, False) for other in services[name].entries("depends_on"))
+                stack.extend((dependency_name, False) for dependency_name in services[name].entries("depends_on"))
 
 
 def used_parts(root: Node) -> Node:
@@ -143,34 +162,35 @@ def used_parts(root: Node) -> Node:
     A volume that may replace a local path is kept if it has a backup schedule, because only a deploy knows how the path
     is mounted.
     """
-    used: dict[str, set[str]] = {kind: set() for kind in ("networks", "volumes", "configs", "secrets")}
+    used_names: dict[str, set[str]] = {kind: set() for kind in ("networks", "volumes", "configs", "secrets")}
     for service in root.entries("services").values():
-        used["networks"].update(service.entries("networks"))
+        used_names["networks"].update(service.entries("networks"))
         for kind in ("volumes", "configs", "secrets"):
-            listed = service.get(kind)
-            if listed is not None:
-                for entry in listed.value:
+            mounts = service.get(kind)
+            if mounts is not None:
+                for entry in mounts.value:
                     source = entry.get("source")
-                    used[kind].add(str(source.value) if source is not None else "")
+                    used_names[kind].add(str(source.value) if source is not None else "")
         secrets = service.at("build", "secrets")
         if secrets is not None:
             for entry in secrets.value:
-                used["secrets"].add(str(entry.value["source"].value) if "source" in entry.value else "")
+                used_names["secrets"].add(str(entry.value["source"].value) if "source" in entry.value else "")
         if (variables := service.at("x-fairway", "secret_environment")) is not None:
             for text in _texts(variables):
-                used["secrets"].update(PLACEHOLDER.findall(text) or [text.rpartition("=")[2]])  # also NAME=SECRET
+                used_names["secrets"].update(PLACEHOLDER.findall(text) or [text.rpartition("=")[2]])  # also NAME=SECRET
         if (http := service.at("x-fairway", "http")) is not None:
+            # Count every string as a name. spec/ knows which ones really are, and reads only their files.
             for kind in ("configs", "secrets"):
-                used[kind].update(_texts(http))  # spec/ knows which of them are names, and reads no other file
+                used_names[kind].update(_texts(http))
             if http.get("from_gateway") is not None:  # the Gateway's listeners may refer to any secret
-                used["secrets"].update(root.entries("secrets"))
-    used["volumes"].update(filter(may_be_of_path, _backed_up(root)))
-    found = root.without(*used, "models")
-    for kind, names in used.items():
-        parts = {name: entry for name, entry in root.entries(kind).items() if name in names}
-        if parts:
-            found = found.with_entries({kind: Node(parts, root.value[kind].place)})
-    return found
+                used_names["secrets"].update(root.entries("secrets"))
+    used_names["volumes"].update(filter(may_be_of_path, _backed_up(root)))
+    result = root.without(*used_names, "models")
+    for kind, names in used_names.items():
+        definitions = {name: entry for name, entry in root.entries(kind).items() if name in names}
+        if definitions:
+            result = result.with_entries({kind: Node(definitions, root.value[kind].place)})
+    return result
 
 
 def warn_of_unused_backups(root: Node, findings: Findings) -> None:

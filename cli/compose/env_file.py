@@ -37,17 +37,17 @@ class Entry:
 
 def read(
     path: Path,
-    above: Mapping[str, str],
-    below: Mapping[str, str],
-    unset: Callable[[str, int], None],
+    overrides: Mapping[str, str],
+    defaults: Mapping[str, str],
+    on_unset: Callable[[str, int], None],
     *,
     raw: bool = False,
 ) -> dict[str, Entry]:
     """Returns the file's entries by name.
 
-    Variables are looked up in `above`, then in earlier lines, then in `below`. `unset` is called with the name and line
-    of each unset variable. With `raw`, lines are taken literally, as by `docker run --env-file`. Raises EnvFileError
-    and OSError.
+    Variables are looked up in `overrides`, then in earlier lines, then in `defaults`. `on_unset` is called with the
+    name and line of each unset variable. With `raw`, lines are taken literally, as by `docker run --env-file`. Raises
+    EnvFileError and OSError.
     """
     try:
         text = encodings.read_text(path, FILE_BYTES_MAX)
@@ -56,15 +56,15 @@ def read(
     text = text.replace("\r\n", "\n")
     if raw or "\n" not in text:
         text = text.replace("\r", "\n")
-    return _raw(text, above) if raw else _Parser(text, above, below, unset).entries()
+    return _parse_raw(text, overrides) if raw else _Parser(text, overrides, defaults, on_unset).entries()
 
 
 def size_of(entries: Mapping[str, Entry]) -> Size:
     return Size(len(entries), sum(len(name) + len(entry.value) for name, entry in entries.items()))
 
 
-def _raw(text: str, above: Mapping[str, str]) -> dict[str, Entry]:
-    found = {}
+def _parse_raw(text: str, overrides: Mapping[str, str]) -> dict[str, Entry]:
+    entries = {}
     for number, line in enumerate(text.split("\n"), 1):
         line = line.lstrip()
         name, equals, value = line.partition("=")
@@ -73,24 +73,24 @@ def _raw(text: str, above: Mapping[str, str]) -> dict[str, Entry]:
         if not name or any(character.isspace() for character in name):
             raise EnvFileError(number, f"{line[:60]!r} is not NAME=value")
         if equals:
-            found[name] = Entry(value, number)
-        elif name in above:
-            found[name] = Entry(above[name], number)
-    return found
+            entries[name] = Entry(value, number)
+        elif name in overrides:
+            entries[name] = Entry(overrides[name], number)
+    return entries
 
 
 class _Parser:
     def __init__(
-        self, text: str, above: Mapping[str, str], below: Mapping[str, str], unset: Callable[[str, int], None]
+        self, text: str, overrides: Mapping[str, str], defaults: Mapping[str, str], on_unset: Callable[[str, int], None]
     ) -> None:
-        self._written = text  # within quotes, a CR is part of the value
+        self._original_text = text  # within quotes, a CR is part of the value
         self._text = text.replace("\r", "\n")
-        self._above = above
-        self._unset = unset
-        self._known = {**below, **above}  # values for interpolation; grows as lines are read
-        self._found: dict[str, Entry] = {}
+        self._overrides = overrides
+        self._on_unset = on_unset
+        self._variables = {**defaults, **overrides}  # values for interpolation; grows as lines are read
+        self._entry_by_name: dict[str, Entry] = {}
         self._line = 1
-        self._counted = 0
+        self._counted_position = 0
         self._size = Size()
 
     def entries(self) -> dict[str, Entry]:
@@ -102,19 +102,19 @@ class _Parser:
             elif text[position] == "#":
                 position = self._line_end(position)
             else:
-                position = self._entry(position)
-        return self._found
+                position = self._parse_entry(position)
+        return self._entry_by_name
 
     def _line_end(self, position: int) -> int:
         end = self._text.find("\n", position)
         return len(self._text) if end < 0 else end
 
     def _line_at(self, position: int) -> int:
-        self._line += self._text.count("\n", self._counted, position)
-        self._counted = position
+        self._line += self._text.count("\n", self._counted_position, position)
+        self._counted_position = position
         return self._line
 
-    def _entry(self, position: int) -> int:
+    def _parse_entry(self, position: int) -> int:
         """Parses the entry at `position` and returns the position after it."""
         text = self._text
         line = self._line_at(position)
@@ -123,16 +123,16 @@ class _Parser:
         end = position
         while end < len(text) and text[end] not in "=:\n":
             if not (text[end].isalnum() or text[end] in "_.-[]" or text[end] in _SPACES):
-                shown = text[position : self._line_end(position)][:60]
-                raise EnvFileError(line, f"{shown!r} is not NAME=value: a name has no {text[end]!r}")
+                excerpt = text[position : self._line_end(position)][:60]
+                raise EnvFileError(line, f"{excerpt!r} is not NAME=value: a name has no {text[end]!r}")
             end += 1
         name = text[position:end].rstrip()
         if " " in name:
-            shown = text[position : self._line_end(position)][:60]
-            raise EnvFileError(line, f"{shown!r} is not NAME=value: a name has no spaces")
+            excerpt = text[position : self._line_end(position)][:60]
+            raise EnvFileError(line, f"{excerpt!r} is not NAME=value: a name has no spaces")
         if end == len(text) or text[end] == "\n":
-            if name in self._known:
-                self._add(name, self._known[name], line)
+            if name in self._variables:
+                self._add(name, self._variables[name], line)
             return end
         position = end + 1
         while position < len(text) and text[position] in _SPACES:
@@ -145,7 +145,7 @@ class _Parser:
         return end
 
     def _read_quoted(self, name: str, position: int, line: int) -> int:
-        text = self._written
+        text = self._original_text
         quote = self._text[position]
         parts = []
         start = position = position + 1
@@ -156,8 +156,8 @@ class _Parser:
                 break
             parts.append(match.group()[1:] if match.group()[1:] == quote else match.group())
         else:
-            shown = text[start - 1 : self._line_end(start)][:60]
-            raise EnvFileError(line, f"the quote that begins {name}={shown} is never closed")
+            excerpt = text[start - 1 : self._line_end(start)][:60]
+            raise EnvFileError(line, f"the quote that begins {name}={excerpt} is never closed")
         value = "".join(parts)
         if quote == '"':
             value = self._interpolate(_ESCAPE.sub(_unescaped, value), line)
@@ -168,13 +168,13 @@ class _Parser:
         self._size += Size(1, len(value))
         if excess := self._size.excess:
             raise EnvFileError(line, f"the file grows to {excess}, with all that its variables repeat")
-        self._found[name] = Entry(value, line)
-        if name not in self._above:
-            self._known[name] = value
+        self._entry_by_name[name] = Entry(value, line)
+        if name not in self._overrides:
+            self._variables[name] = value
 
     def _interpolate(self, value: str, line: int) -> str:
         try:
-            return interpolate(value, self._known, lambda name: self._unset(name, line))
+            return interpolate(value, self._variables, lambda name: self._on_unset(name, line))
         except VariableError as error:
             raise EnvFileError(line, str(error)) from error
 

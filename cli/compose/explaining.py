@@ -27,45 +27,47 @@ class KeyExplanation:
 
 def explain_keys(model: Model) -> list[KeyExplanation]:
     """Explains every key written in the files, in line order."""
-    found = []
+    explanations = []
     for kind, table in _TABLES.items():
-        known = _key_descriptions(table)
-        for name, part in model.data.get(kind, {}).items():
+        descriptions = _key_descriptions(table)
+        for name, definition in model.data.get(kind, {}).items():
             path = (kind, name)
-            found += [
+            explanations += [
                 KeyExplanation(model.place(key_path), format_key_path(key_path), meaning)
-                for key_path, meaning in _meanings(part, path, "", known, table)
+                for key_path, meaning in _meanings(definition, path, "", descriptions, table)
                 if model.place(key_path) != model.place(path)  # an implied key has its parent's location
             ]
-    return sorted(found, key=lambda entry: (entry.place.file, entry.place.line, entry.place.column))
+    return sorted(explanations, key=lambda entry: (entry.place.file, entry.place.line, entry.place.column))
 
 
 def _key_descriptions(table: Table) -> dict[str, str]:
     """Returns the description of each key, taken from the first row that has one."""
-    found: dict[str, str] = {}
+    descriptions: dict[str, str] = {}
     for key, field in table.rows():
         for name in (key, *field.also):
-            found[name] = found.get(name) or _strip_markup(field.about)
-    return found
+            descriptions[name] = descriptions.get(name) or _strip_markup(field.about)
+    return descriptions
 
 
 def _strip_markup(text: str) -> str:
     return _LINK.sub(r"\1", text).replace("**", "")
 
 
-def _meanings(value: Any, path: Path, key: str, known: Mapping[str, str], table: Table) -> Iterator[tuple[Path, str]]:
+def _meanings(
+    value: Any, path: Path, key: str, descriptions: Mapping[str, str], table: Table
+) -> Iterator[tuple[Path, str]]:
     if not isinstance(value, dict):
         return
     for step, child in value.items():
-        inner = f"{key}.{step}" if key else step
-        place = (*path, step)
+        child_key = f"{key}.{step}" if key else step
+        child_path = (*path, step)
         if child in _IMPLIED:
             continue
-        if known.get(inner):
-            yield place, known[inner]
-        if any(name.startswith(f"{inner}.") for name in known):
-            yield from _meanings(child, place, inner, known, table)
-        elif inner in table.hints:
-            yield place, f"Not supported: {table.hints[inner]}"
-        elif inner not in known and not step.startswith("x-"):
-            yield place, "Not supported"
+        if descriptions.get(child_key):
+            yield child_path, descriptions[child_key]
+        if any(name.startswith(f"{child_key}.") for name in descriptions):
+            yield from _meanings(child, child_path, child_key, descriptions, table)
+        elif child_key in table.hints:
+            yield child_path, f"Not supported: {table.hints[child_key]}"
+        elif child_key not in descriptions and not step.startswith("x-"):
+            yield child_path, "Not supported"

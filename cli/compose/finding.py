@@ -40,12 +40,12 @@ def find(
     Explicit paths take precedence, then COMPOSE_FILE, then the default names in this folder or a parent. Raises OSError
     if an env file cannot be read.
     """
-    here = working_folder(environment)
+    working_dir = working_folder(environment)
     if not env_files and environment.get("COMPOSE_ENV_FILES"):
         env_files = environment["COMPOSE_ENV_FILES"].split(",")
     variables = without_tokens(environment)
 
-    def read(folder: str) -> None:
+    def read_env_files(folder: str) -> None:
         """Adds the variables from the env files, without overriding those already set."""
         files = list(env_files)
         default_file = join_path(folder, ".env")
@@ -53,50 +53,51 @@ def find(
             files = [default_file] if findings.may_read(default_file, Place(".env", 0), ()) else []
         from_files: dict[str, str] = {}
         for file in files:
-            path = join_path(here, file)
-            from_files |= read_variables(findings, path, path.removeprefix(here + "/"), variables, from_files)
+            path = join_path(working_dir, file)
+            from_files |= read_variables(findings, path, path.removeprefix(working_dir + "/"), variables, from_files)
         for name, value in from_files.items():
             variables.setdefault(name, value)
 
-    folder = join_path(here, project_directory) if project_directory else _folder_of(paths, here)
+    folder = join_path(working_dir, project_directory) if project_directory else _folder_of(paths, working_dir)
     findings.boundary.set_project(folder)
-    read(folder)
-    chosen = bool(paths or environment.get("COMPOSE_FILE"))  # by the user, not by the project's own files
+    read_env_files(folder)
+    chosen_by_user = bool(paths or environment.get("COMPOSE_FILE"))  # as opposed to by the project's .env
     from_variable = not paths and bool(variables.get("COMPOSE_FILE"))
     if from_variable:
         separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
-        paths = [join_path(here, file) for file in variables["COMPOSE_FILE"].split(separator) if file]
+        paths = [join_path(working_dir, file) for file in variables["COMPOSE_FILE"].split(separator) if file]
     if not paths:
         paths = _default_files(folder, findings)
-    if not project_directory and (own := _folder_of(paths, here)) != folder:
-        folder = own
-        if chosen or not from_variable:
+    if not project_directory and (files_folder := _folder_of(paths, working_dir)) != folder:
+        folder = files_folder
+        if chosen_by_user or not from_variable:
             findings.boundary.set_project(folder)
-        read(folder)
-    for file in () if chosen else paths:
-        findings.may_read(file, Place(file.removeprefix(here + "/"), 0), ())
+        read_env_files(folder)
+    if not chosen_by_user:
+        for file in paths:
+            findings.may_read(file, Place(file.removeprefix(working_dir + "/"), 0), ())
     return FoundFiles(paths, folder, variables)
 
 
-def region_overrides(paths: Sequence[str], region: str, here: str, findings: Findings) -> list[str]:
+def region_overrides(paths: Sequence[str], region: str, working_dir: str, findings: Findings) -> list[str]:
     """Returns the NAME.REGION.yaml or .yml next to each NAME.yaml, in the order of `paths`."""
-    given = [join_path(here, file) for file in paths if file != STANDARD_INPUT]
-    found: list[str] = []
-    for path in map(Path, given if region else ()):
+    base_files = [join_path(working_dir, file) for file in paths if file != STANDARD_INPUT]
+    overrides: list[str] = []
+    for path in map(Path, base_files if region else ()):
         endings = dict.fromkeys((path.suffix, ".yaml", ".yml"))
         candidates = (path.with_name(f"{path.stem}.{region}{ending}") for ending in endings)
         names = [str(file) for file in candidates if os.path.lexists(file)]
-        for other in names[1:]:
-            findings.warn(Place(other, 0), (), f"is not read: {Path(names[0]).name} is beside it")
-        if names and names[0] not in (*given, *found):
-            findings.may_read(names[0], Place(names[0].removeprefix(here + os.sep), 0), ())
-            found.append(names[0])
-    return found
+        for ignored_name in names[1:]:
+            findings.warn(Place(ignored_name, 0), (), f"is not read: {Path(names[0]).name} is beside it")
+        if names and names[0] not in (*base_files, *overrides):
+            findings.may_read(names[0], Place(names[0].removeprefix(working_dir + os.sep), 0), ())
+            overrides.append(names[0])
+    return overrides
 
 
-def _folder_of(paths: Sequence[str], here: str) -> str:
+def _folder_of(paths: Sequence[str], working_dir: str) -> str:
     first = next((path for path in paths if path != STANDARD_INPUT), "")
-    return folder_of(join_path(here, first)) if first else here
+    return folder_of(join_path(working_dir, first)) if first else working_dir
 
 
 def _default_files(folder: str, findings: Findings) -> list[str]:

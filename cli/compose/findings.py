@@ -19,7 +19,7 @@ class Findings:
         self.boundary = boundary or Boundary({})
         self._problems: dict[tuple[Place, str], Path] = {}
         self._warnings: dict[tuple[Place, str], Path] = {}
-        self.refused: set[Path] = set()  # parts that have errors, such as ("services", "web")
+        self.refused: set[Path] = set()  # key paths of the definitions that have errors, such as ("services", "web")
         self.env_files: list[str] = []  # display names of the env files that were read
         self.with_unset: set[Place] = set()  # locations of values that use an unset variable
         self._size = Size()
@@ -33,8 +33,8 @@ class Findings:
 
     def warn_of_unset(self, variable: str, place: Place) -> None:
         self.with_unset.add(place)
-        why = "is for the credentials of this command" if variable in TOKEN_VARIABLES else "is not set"
-        self.warn(Place(place.file, place.line), (), f"the variable {variable} {why}; using an empty string")
+        reason = "is for the credentials of this command" if variable in TOKEN_VARIABLES else "is not set"
+        self.warn(Place(place.file, place.line), (), f"the variable {variable} {reason}; using an empty string")
 
     def count(self, size: Size, place: Place) -> None:
         """Adds to the size of the project. Raises ComposeRefused at once if that is too large."""
@@ -65,8 +65,8 @@ class Findings:
     @property
     def warnings(self) -> list[str]:
         """Returns the warnings as printable lines."""
-        found = [self._problem(place, path, message) for (place, message), path in self._warnings.items()]
-        return list(dict.fromkeys(render(self._file, problem) for problem in found))
+        problems = [self._problem(place, path, message) for (place, message), path in self._warnings.items()]
+        return list(dict.fromkeys(render(self._file, problem) for problem in problems))
 
     def line(self, place: Place, path: Path, message: str) -> str:
         """Formats a message with its location."""

@@ -10,44 +10,46 @@ from cli.compose.findings import Findings
 from cli.compose.shapes import node_of
 from cli.compose.tree import Node, Path, Place, text_node
 
-_SERVICE = "service:"
-_CONTAINER = "container:"
+_SERVICE_PREFIX = "service:"
+_CONTAINER_PREFIX = "container:"
 _NAMESPACES = ("network_mode", "ipc", "pid", "uts", "cgroup")
 
 
 def with_defaults(root: Node, name: str) -> Node:
     """Fills in the defaults of the project `name`, for the services of all profiles."""
-    services = {key: _service(service) for key, service in root.entries("services").items()}
+    services = {key: _service_with_defaults(service) for key, service in root.entries("services").items()}
     networks = root.entries("networks")
     for service in services.values():
-        used = service.entries("networks").get("default")
-        if used is not None and "default" not in networks:
-            networks = {**networks, "default": Node(None, used.place)}
+        default_network = service.entries("networks").get("default")
+        if default_network is not None and "default" not in networks:
+            networks = {**networks, "default": Node(None, default_network.place)}
     place = root.value["services"].place if "services" in root.value else root.place
-    found = root.with_entries({"name": text_node(name, _place(root, "name")), "services": Node(services, place)})
+    result = root.with_entries({"name": text_node(name, _place(root, "name")), "services": Node(services, place)})
     if networks:
-        found = found.with_entries({"networks": Node(networks, _place(root, "networks"))})
+        result = result.with_entries({"networks": Node(networks, _place(root, "networks"))})
     for kind in ("networks", "volumes", "configs", "secrets"):
-        if kind in found.value:
-            parts = {key: _with_default_name(part, key, name) for key, part in found.entries(kind).items()}
-            found = found.with_entries({kind: Node(parts, found.value[kind].place)})
-    return found
+        if kind in result.value:
+            definitions = {
+                key: _with_default_name(definition, key, name) for key, definition in result.entries(kind).items()
+            }
+            result = result.with_entries({kind: Node(definitions, result.value[kind].place)})
+    return result
 
 
 def _place(root: Node, key: str) -> Place:
     return root.value[key].place if key in root.value else root.place
 
 
-def _with_default_name(part: Node, key: str, project: str) -> Node:
-    part = Node({}, part.place) if part.value is None else part
-    if "name" in part.value:
-        return part
-    external = part.get("external")
+def _with_default_name(definition: Node, key: str, project: str) -> Node:
+    definition = Node({}, definition.place) if definition.value is None else definition
+    if "name" in definition.value:
+        return definition
+    external = definition.get("external")
     is_external = external is not None and external.value is True
-    return part.with_entries({"name": text_node(key if is_external else f"{project}_{key}", part.place)})
+    return definition.with_entries({"name": text_node(key if is_external else f"{project}_{key}", definition.place)})
 
 
-def _service(service: Node) -> Node:
+def _service_with_defaults(service: Node) -> Node:
     if service.value is None:
         service = Node({}, service.place)
     defaults: dict[str, Node] = {}
@@ -65,16 +67,16 @@ def _service(service: Node) -> Node:
         defaults["deploy"] = deploy.with_entries({"replicas": scale})
     secrets = service.get("secrets")
     if secrets is not None:
-        defaults["secrets"] = Node([_secret(secret) for secret in secrets.value], secrets.place)
-    needed = _implied_dependencies(service)
-    if needed:
-        known = service.entries("depends_on")
-        place = service.value["depends_on"].place if known else service.place
-        defaults["depends_on"] = Node({**needed, **known}, place)
+        defaults["secrets"] = Node([_secret_with_target(secret) for secret in secrets.value], secrets.place)
+    implied_dependencies = _implied_dependencies(service)
+    if implied_dependencies:
+        declared_dependencies = service.entries("depends_on")
+        place = service.value["depends_on"].place if declared_dependencies else service.place
+        defaults["depends_on"] = Node({**implied_dependencies, **declared_dependencies}, place)
     return service.with_entries(defaults)
 
 
-def _secret(secret: Node) -> Node:
+def _secret_with_target(secret: Node) -> Node:
     source = secret.get("source")
     if source is None or "target" in secret.value:
         return secret
@@ -83,86 +85,92 @@ def _secret(secret: Node) -> Node:
 
 def _implied_dependencies(service: Node) -> dict[str, Node]:
     """Returns the dependencies implied by `links`, `volumes_from` and shared namespaces."""
-    found: dict[str, Node] = {}
+    dependencies: dict[str, Node] = {}
 
-    def need(name: str, place: Place, *, restart: bool) -> None:
-        found.setdefault(name, node_of({"condition": "service_started", "restart": restart, "required": True}, place))
+    def add_dependency(name: str, place: Place, *, restart: bool) -> None:
+        dependencies.setdefault(
+            name, node_of({"condition": "service_started", "restart": restart, "required": True}, place)
+        )
 
     links = service.get("links")
     volumes = service.get("volumes_from")
     if links is not None:
         for entry in links.value:
-            need(str(entry.value).partition(":")[0], entry.place, restart=True)
+            add_dependency(str(entry.value).partition(":")[0], entry.place, restart=True)
     for key in _NAMESPACES:
-        shared = service.get(key)
-        if shared is not None and str(shared.value).startswith(_SERVICE):
-            need(str(shared.value).removeprefix(_SERVICE), shared.place, restart=True)
+        namespace = service.get(key)
+        if namespace is not None and str(namespace.value).startswith(_SERVICE_PREFIX):
+            add_dependency(str(namespace.value).removeprefix(_SERVICE_PREFIX), namespace.place, restart=True)
     if volumes is not None:
         for entry in volumes.value:
-            if not str(entry.value).startswith(_CONTAINER):
-                need(str(entry.value).partition(":")[0], entry.place, restart=False)
-    return found
+            if not str(entry.value).startswith(_CONTAINER_PREFIX):
+                add_dependency(str(entry.value).partition(":")[0], entry.place, restart=False)
+    return dependencies
 
 
 def resolve_environment(service: Node, name: str, variables: Mapping[str, str], findings: Findings) -> Node:
     """Merges a service's env and label files into `environment` and `labels`, and resolves its build arguments."""
     path: Path = ("services", name)
-    found: dict[str, Node] = {}
+    entries: dict[str, Node] = {}
     build = service.get("build")
     arguments = build.get("args") if build is not None else None
     if build is not None and arguments is not None:
-        found = {
+        entries = {
             key: argument if argument.value is not None else text_node(variables[key], argument.place)
             for key, argument in arguments.value.items()
             if argument.value is not None or key in variables
         }
-        service = service.with_entries({"build": build.with_entries({"args": Node(found, arguments.place)})})
+        service = service.with_entries({"build": build.with_entries({"args": Node(entries, arguments.place)})})
     files = service.get("env_file")
     if files is not None:
-        own = service.entries("environment")
-        known = {key: str(node.value) for key, node in own.items() if node.value is not None}
-        found = {}
+        declared_entries = service.entries("environment")
+        declared_values = {key: str(node.value) for key, node in declared_entries.items() if node.value is not None}
+        entries = {}
         for index, file in enumerate(files.value):
-            below = {key: str(node.value) for key, node in found.items()}
-            found |= _file(file, (*path, "env_file", index), {**known, **variables}, below, findings)
-        service = _with_pairs(service, "environment", {**found, **own}, files.place)
+            defaults = {key: str(node.value) for key, node in entries.items()}
+            entries |= _read_env_file(
+                file, (*path, "env_file", index), {**declared_values, **variables}, defaults, findings
+            )
+        service = _with_pairs(service, "environment", {**entries, **declared_entries}, files.place)
     files = service.get("label_file")
     if files is not None:
-        found = {}
+        entries = {}
         for index, file in enumerate(files.value):
-            above = {key: str(node.value) for key, node in found.items()}  # earlier files win, unlike in env files
+            overrides = {
+                key: str(node.value) for key, node in entries.items()
+            }  # earlier files win, unlike in env files
             entry = Node({"path": file}, file.place)
-            found |= _file(entry, (*path, "label_file", index), above, {}, findings)
-        service = _with_pairs(service, "labels", {**found, **service.entries("labels")}, files.place)
+            entries |= _read_env_file(entry, (*path, "label_file", index), overrides, {}, findings)
+        service = _with_pairs(service, "labels", {**entries, **service.entries("labels")}, files.place)
     return service.without("env_file", "label_file")
 
 
 def _with_pairs(service: Node, key: str, pairs: dict[str, Node], place: Place) -> Node:
-    known = service.get(key)
-    return service.with_entries({key: Node(pairs, known.place if known is not None else place)})
+    existing = service.get(key)
+    return service.with_entries({key: Node(pairs, existing.place if existing is not None else place)})
 
 
-def _file(
-    entry: Node, path: Path, above: Mapping[str, str], below: Mapping[str, str], findings: Findings
+def _read_env_file(
+    entry: Node, path: Path, overrides: Mapping[str, str], defaults: Mapping[str, str], findings: Findings
 ) -> dict[str, Node]:
     path_node = entry.value.get("path")
     required = entry.get("required")
-    form = entry.get("format")
+    format_node = entry.get("format")
     if path_node is None:
         findings.refuse(entry.place, path, "has no path")
         return {}
     name = str(path_node.path_text if path_node.path_text is not None else path_node.value)
 
-    def unset(variable: str, line: int) -> None:
+    def on_unset(variable: str, line: int) -> None:
         findings.warn_of_unset(variable, Place(name, line))
 
-    is_raw = form is not None and form.value == "raw"
-    if form is not None and form.value not in ("", "raw"):
-        findings.refuse(form.place, path, f"has the format {form.value!r}; there is raw, or leave it out")
+    is_raw = format_node is not None and format_node.value == "raw"
+    if format_node is not None and format_node.value not in ("", "raw"):
+        findings.refuse(format_node.place, path, f"has the format {format_node.value!r}; there is raw, or leave it out")
     if not findings.may_read(path_node.value, path_node.place, path):
         return {}
     try:
-        found = env_file.read(FilePath(path_node.value), above, below, unset, raw=is_raw)
+        entries = env_file.read(FilePath(path_node.value), overrides, defaults, on_unset, raw=is_raw)
     except FileNotFoundError:
         if required is None or required.value:
             findings.refuse(path_node.place, path, f"names the file {path_node.value}, which does not exist")
@@ -176,5 +184,5 @@ def _file(
         findings.refuse(Place(name, error.line), (), str(error))
         return {}
     findings.env_files.append(name)
-    findings.count(env_file.size_of(found), path_node.place)
-    return {key: text_node(variable.value, Place(name, variable.line)) for key, variable in found.items()}
+    findings.count(env_file.size_of(entries), path_node.place)
+    return {key: text_node(variable.value, Place(name, variable.line)) for key, variable in entries.items()}

@@ -22,7 +22,7 @@ FILE_BYTES_MAX = 4 << 20
 FILES_MAX = 1000  # per project
 INCLUDES_MAX = 20  # nesting depth
 EXTENDS_MAX = 50  # chain length
-_IMPORTED = ("services", "volumes", "networks", "secrets", "configs", "models")
+_INCLUDED_KINDS = ("services", "volumes", "networks", "secrets", "configs", "models")
 
 
 @dataclass(frozen=True)
@@ -56,12 +56,12 @@ class Loader:
     keeps_variables: bool = False
     # The value of each config's or secret's `environment` variable, as seen by the file that defines it.
     values: dict[Path, str] = field(default_factory=dict)
-    _includes: int = 0
+    _include_count: int = 0
     _files: dict[str, File | None] = field(default_factory=dict)
     # Keyed by file and id(variables). The value holds a reference to the variables so that their id is not reused.
     _bases: dict[tuple[str, int], tuple[Node | None, Mapping[str, str]]] = field(default_factory=dict)
 
-    def file(self, path: str, name: str, source: Node | None = None, said_path: Path = ()) -> File | None:
+    def file(self, path: str, name: str, source: Node | None = None, source_path: Path = ()) -> File | None:
         """Parses and caches the file at an absolute path. Reports an error and returns None if that fails.
 
         `source` is the node that refers to the file. Without it, an OSError is raised instead of reported.
@@ -71,7 +71,7 @@ class Loader:
                 self.findings.refuse(Place(name, 0), (), f"the project is made of more than {FILES_MAX} files")
                 return None
             self._files[path] = None
-            if source is not None and not self.findings.may_read(path, source.place, said_path):
+            if source is not None and not self.findings.may_read(path, source.place, source_path):
                 return None
             try:
                 text = encodings.read_text(FilePath(path), FILE_BYTES_MAX)
@@ -86,7 +86,7 @@ class Loader:
                 reason = (
                     "does not exist" if isinstance(error, FileNotFoundError) else f"cannot be read: {error.strerror}"
                 )
-                self.findings.refuse(source.place, said_path, f"names the file {path}, which {reason}")
+                self.findings.refuse(source.place, source_path, f"names the file {path}, which {reason}")
         return self._files[path]
 
     @property
@@ -98,7 +98,7 @@ class Loader:
         """Merges the files into one tree. Returns None if all of them are empty."""
         merged: Node | None = None
         for file in files:
-            inner = Level(level.folder, level.variables, (*level.trail, file.path))
+            file_level = Level(level.folder, level.variables, (*level.trail, file.path))
             for document in file.documents:
                 root = self._read(document, self._make_reading(level), file)
                 if root is None:
@@ -106,9 +106,9 @@ class Loader:
                 root = self._resolve_extends(root, file, level)
                 if merged is not None:
                     merged = _remove_paths(merged, document.replaced)
-                root = self._with_includes(root, inner)
+                root = self._with_includes(root, file_level)
                 merged = root if merged is None else PROJECT.merged(merged, root)
-        return merged and self._with_surroundings(merged, level)
+        return merged and self._fill_from_level(merged, level)
 
     def _make_reading(self, level: Level) -> Reading:
         return Reading(self.findings, level.folder, self.home, None if self.keeps_variables else level.variables)
@@ -126,28 +126,28 @@ class Loader:
         self.findings.count(size_of(root), root.place)
         return PROJECT.read(reading, root, ())
 
-    def _with_surroundings(self, root: Node, level: Level) -> Node:
+    def _fill_from_level(self, root: Node, level: Level) -> Node:
         """Fills in valueless `environment` entries and missing build contexts from `level`.
 
         Also records the values of configs and secrets that come from variables.
         """
         variables = level.variables
         for kind in ("secrets", "configs"):
-            for name, part in root.entries(kind).items():
-                variable = part.get("environment")
+            for name, definition in root.entries(kind).items():
+                variable = definition.get("environment")
                 if variable is not None and variable.value in variables:
                     self.values.setdefault((kind, name), variables[variable.value])
         services = {}
         for name, service in root.entries("services").items():
-            known = service.entries("environment")
-            found = {
+            environment = service.entries("environment")
+            filled_entries = {
                 key: text_node(variables[key], node.place)
-                for key, node in known.items()
+                for key, node in environment.items()
                 if node.value is None and key in variables
             }
-            if found:
+            if filled_entries:
                 place = service.value["environment"].place
-                service = service.with_entries({"environment": Node({**known, **found}, place)})
+                service = service.with_entries({"environment": Node({**environment, **filled_entries}, place)})
             build = service.get("build")
             if build is not None and build.is_mapping and "context" not in build.value:
                 context = Node(level.folder, build.place, level.folder, ".")
@@ -164,38 +164,40 @@ class Loader:
         services = root.entries("services")
         if not any(service.get("extends") for service in services.values()):
             return root
-        done: dict[str, Node] = {}
-        found = {name: self._service(name, services, file, level, (), done) for name in services}
-        return root.with_entries({"services": Node(found, root.value["services"].place)})
+        resolved: dict[str, Node] = {}
+        resolved_services = {
+            name: self._resolve_service(name, services, file, level, (), resolved) for name in services
+        }
+        return root.with_entries({"services": Node(resolved_services, root.value["services"].place)})
 
-    def _service(
+    def _resolve_service(
         self,
         name: str,
         services: Mapping[str, Node],
         file: File,
         level: Level,
         trail: tuple[tuple[str, str], ...],
-        done: dict[str, Node],
+        resolved: dict[str, Node],
     ) -> Node:
         """Resolves `extends` for one of the `services` of `file`. `trail` lists the services that led here."""
-        if name in done:
-            return done[name]
+        if name in resolved:
+            return resolved[name]
         service = services[name]
         extends = service.get("extends")
         if extends is None:
             return service
-        own = service.without("extends")
-        base = self._base(name, extends, services, file, level, (*trail, (file.path, name)), done)
+        merged = service.without("extends")
+        base = self._resolve_base(name, extends, services, file, level, (*trail, (file.path, name)), resolved)
         if base is not None:
             self.findings.count(size_of(base), extends.place)
             for document in file.documents:
-                marks = [path[2:] for path in document.replaced if path[:2] == ("services", name)]
-                base = _remove_paths(base, [path for path in marks if path])
-            own = SERVICE.merged(base, own)
-        done[name] = own
-        return own
+                replaced_paths = [path[2:] for path in document.replaced if path[:2] == ("services", name)]
+                base = _remove_paths(base, [path for path in replaced_paths if path])
+            merged = SERVICE.merged(base, merged)
+        resolved[name] = merged
+        return merged
 
-    def _base(
+    def _resolve_base(
         self,
         name: str,
         extends: Node,
@@ -203,47 +205,47 @@ class Loader:
         file: File,
         level: Level,
         trail: tuple[tuple[str, str], ...],
-        done: dict[str, Node],
+        resolved: dict[str, Node],
     ) -> Node | None:
         path: Path = ("services", name, "extends")
-        wanted = str(extends.value["service"].value)
-        other = extends.get("file")
-        if other is not None and other.value and other.value != file.path:
-            found = self.file(other.value, self.called(other.value), other, (*path, "file"))
-            if found is None:
+        base_name = str(extends.value["service"].value)
+        file_node = extends.get("file")
+        if file_node is not None and file_node.value and file_node.value != file.path:
+            base_file = self.file(file_node.value, self.called(file_node.value), file_node, (*path, "file"))
+            if base_file is None:
                 return None
-            file = found
-            done = {}
+            file = base_file
+            resolved = {}
             level = Level(folder_of(file.path), level.variables, level.trail)
             services = self._raw_services(file, level)
-        if wanted not in services:
+        if base_name not in services:
             self.findings.refuse(
-                extends.place, path, f"names the service {wanted!r}, which {file.name} does not define"
+                extends.place, path, f"names the service {base_name!r}, which {file.name} does not define"
             )
             return None
-        if (file.path, wanted) in trail:
-            loop = " -> ".join(
-                service for _, service in (*trail[trail.index((file.path, wanted)) :], (file.path, wanted))
+        if (file.path, base_name) in trail:
+            cycle = " -> ".join(
+                service for _, service in (*trail[trail.index((file.path, base_name)) :], (file.path, base_name))
             )
-            self.findings.refuse(extends.place, path, f"leads back to itself: {loop}")
+            self.findings.refuse(extends.place, path, f"leads back to itself: {cycle}")
             return None
         if len(trail) > EXTENDS_MAX:
             self.findings.refuse(extends.place, path, f"goes over more than {EXTENDS_MAX} services")
             return None
-        return self._service(wanted, services, file, level, trail, done)
+        return self._resolve_service(base_name, services, file, level, trail, resolved)
 
     def _raw_services(self, file: File, level: Level) -> Mapping[str, Node]:
         """Returns a file's services without resolving `extends` or `include`."""
         key = (file.path, id(level.variables))
         if key not in self._bases:
-            found: Node | None = None
+            merged: Node | None = None
             for document in file.documents:
                 root = self._read(document, self._make_reading(level), file)
                 if root is not None:
-                    found = root if found is None else PROJECT.merged(_remove_paths(found, document.replaced), root)
-            self._bases[key] = found, level.variables
-        known, _ = self._bases[key]
-        return known.entries("services") if known is not None else {}
+                    merged = root if merged is None else PROJECT.merged(_remove_paths(merged, document.replaced), root)
+            self._bases[key] = merged, level.variables
+        cached_root, _ = self._bases[key]
+        return cached_root.entries("services") if cached_root is not None else {}
 
     # include
 
@@ -267,18 +269,20 @@ class Loader:
         if len(level.trail) > INCLUDES_MAX:
             self.findings.refuse(entry.place, path, f"is the end of more than {INCLUDES_MAX} files in one another")
             return None
-        self._includes += 1
-        if self._includes > FILES_MAX:
+        self._include_count += 1
+        if self._include_count > FILES_MAX:
             self.findings.refuse(entry.place, path, f"the project includes files more than {FILES_MAX} times")
             self.findings.raise_any()
         files = []
         for node in paths.value:
-            found = absolute(node.value, level.folder, self.home)
-            if found in level.trail:
-                loop = " -> ".join(self.called(name) for name in (*level.trail[level.trail.index(found) :], found))
-                self.findings.refuse(node.place, path, f"leads back to itself: {loop}")
+            file_path = absolute(node.value, level.folder, self.home)
+            if file_path in level.trail:
+                cycle = " -> ".join(
+                    self.called(name) for name in (*level.trail[level.trail.index(file_path) :], file_path)
+                )
+                self.findings.refuse(node.place, path, f"leads back to itself: {cycle}")
                 return None
-            file = self.file(found, self.called(found), node, path)
+            file = self.file(file_path, self.called(file_path), node, path)
             if file is None:
                 return None
             files.append(file)
@@ -298,31 +302,35 @@ class Loader:
         env_files = entry.get("env_file")
         if env_files is None or not env_files.value:
             default_file = f"{folder}/.env"
-            given = [text_node(default_file, entry.place)] if FilePath(default_file).is_file() else []
+            file_nodes = [text_node(default_file, entry.place)] if FilePath(default_file).is_file() else []
         else:
-            given = env_files.value
-        found: dict[str, str] = {}
-        for node in given:
+            file_nodes = env_files.value
+        variables: dict[str, str] = {}
+        for node in file_nodes:
             file = absolute(node.value, level.folder, self.home)
-            found |= read_variables(self.findings, file, self.called(file), level.variables, found, (node, path))
-        return {**found, **level.variables}
+            variables |= read_variables(
+                self.findings, file, self.called(file), level.variables, variables, (node, path)
+            )
+        return {**variables, **level.variables}
 
     def _merge_imported(self, root: Node, imported: Node) -> Node:
-        added: dict[str, Node] = {}
-        for kind, part in imported.value.items():
-            if kind not in _IMPORTED:
+        new_sections: dict[str, Node] = {}
+        for kind, section in imported.value.items():
+            if kind not in _INCLUDED_KINDS:
                 # Keep unknown keys, so that they are rejected as in the top-level file.
                 if kind not in PROJECT.keys and not kind.startswith("x-") and kind not in root.value:
-                    added[kind] = part
+                    new_sections[kind] = section
                 continue
-            known = root.entries(kind)
-            for name, node in part.value.items():
-                if name in known and to_plain_values(known[name]) != to_plain_values(node):
-                    place = known[name].place
+            existing = root.entries(kind)
+            for name, node in section.value.items():
+                if name in existing and to_plain_values(existing[name]) != to_plain_values(node):
+                    place = existing[name].place
                     message = f"is defined in {node.place.file} too, which is included; change it in a second file"
                     self.findings.refuse(place, (kind, name), message)
-            added[kind] = Node({**part.value, **known}, root.value[kind].place if kind in root.value else part.place)
-        return root.with_entries(added)
+            new_sections[kind] = Node(
+                {**section.value, **existing}, root.value[kind].place if kind in root.value else section.place
+            )
+        return root.with_entries(new_sections)
 
     def called(self, path: str) -> str:
         """Returns the name of a file for use in messages."""
@@ -333,8 +341,8 @@ def read_variables(
     findings: Findings,
     path: str,
     name: str,
-    above: Mapping[str, str],
-    below: Mapping[str, str],
+    overrides: Mapping[str, str],
+    defaults: Mapping[str, str],
     source: tuple[Node, Path] | None = None,
 ) -> dict[str, str]:
     """Returns an env file's variables, and reports errors to `findings`.
@@ -343,13 +351,13 @@ def read_variables(
     reported.
     """
 
-    def unset(variable: str, line: int) -> None:
+    def on_unset(variable: str, line: int) -> None:
         findings.warn_of_unset(variable, Place(name, line))
 
     if source is not None and not findings.may_read(path, source[0].place, source[1]):
         return {}
     try:
-        found = env_file.read(FilePath(path), above, below, unset)
+        entries = env_file.read(FilePath(path), overrides, defaults, on_unset)
     except env_file.EnvFileError as error:
         findings.refuse(Place(name, error.line), (), str(error))
         return {}
@@ -359,8 +367,8 @@ def read_variables(
         findings.refuse(source[0].place, source[1], f"names the file {path}, which {_reason(error)}")
         return {}
     findings.env_files.append(name)
-    findings.count(env_file.size_of(found), Place(name, 0))
-    return {key: entry.value for key, entry in found.items()}
+    findings.count(env_file.size_of(entries), Place(name, 0))
+    return {key: entry.value for key, entry in entries.items()}
 
 
 def _reason(error: OSError) -> str:
@@ -370,14 +378,14 @@ def _reason(error: OSError) -> str:
 def _remove_paths(root: Node, paths: Sequence[Path]) -> Node:
     """Returns `root` with the values at `paths` removed."""
     for path in paths:
-        root = _cut(root, path)
+        root = _remove_path(root, path)
     return root
 
 
-def _cut(node: Node, path: Path) -> Node:
+def _remove_path(node: Node, path: Path) -> Node:
     if not path or not node.is_mapping or path[0] not in node.value:
         return node
     key = str(path[0])
     if len(path) == 1:
         return node.without(key)
-    return node.with_entries({key: _cut(node.value[key], path[1:])})
+    return node.with_entries({key: _remove_path(node.value[key], path[1:])})

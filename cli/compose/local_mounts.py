@@ -23,10 +23,10 @@ from spec.problems import Diagnostics, KeyPath
 _CHOICES = Word({choice.value: choice for choice in Choice})
 
 
-def collect(app: control_pb2.AppSpec, read: Model, findings: Diagnostics) -> Iterator[LocalMount]:
+def collect(app: control_pb2.AppSpec, model: Model, findings: Diagnostics) -> Iterator[LocalMount]:
     """Yields the local mounts of all services, and reports invalid `x-fairway.mounts` entries to `findings`."""
     binds = {(str(path[1]), mount.target): path for path, mount in findings.binds}
-    for name, service in read.data["services"].items():
+    for name, service in model.data["services"].items():
         choices = _choices(service, KeyPath(findings, ("services", name, "x-fairway", "mounts")))
         for index, mount in enumerate(app.services[name].container.mounts):
             choice = choices.pop(mount.target, None)
@@ -35,41 +35,45 @@ def collect(app: control_pb2.AppSpec, read: Model, findings: Diagnostics) -> Ite
                 if choice is not None:
                     choice[1].refuse("is a volume or tmpfs, not a path on this machine")
                 continue
-            written = read.written.get((*path, "source"), mount.source)
-            if written.startswith("/") and choice is None and not Path(mount.source).is_relative_to(read.folder):
+            written_source = model.written.get((*path, "source"), mount.source)
+            if (
+                written_source.startswith("/")
+                and choice is None
+                and not Path(mount.source).is_relative_to(model.folder)
+            ):
                 continue  # a path on the task's host
-            place = read.place(path)
+            place = model.place(path)
             key = f"{place.file}:{place.line}: {format_key_path(path)}"
-            word = choice[0] if choice is not None else None
+            explicit_choice = choice[0] if choice is not None else None
             source = Path(mount.source)
-            yield LocalMount(name, index, source, written, mount.read_only, word, key)
-        for _, at in choices.values():
-            at.refuse("names a path at which the service mounts nothing")
+            yield LocalMount(name, index, source, written_source, mount.read_only, explicit_choice, key)
+        for _, key_path in choices.values():
+            key_path.refuse("names a path at which the service mounts nothing")
 
 
 def settle_schedules(
-    app: control_pb2.AppSpec, mounts: Sequence[LocalMount], read: Model, findings: Diagnostics
+    app: control_pb2.AppSpec, mounts: Sequence[LocalMount], model: Model, findings: Diagnostics
 ) -> None:
     """Removes unmounted volumes, keeping only the backup schedules of those that may replace one of `mounts`."""
-    folder = Path(read.folder)
+    folder = Path(model.folder)
     names = {volume_name(mount.path, mount.written, folder, file=file) for mount in mounts for file in (False, True)}
     for name in unmounted_volumes(app):
-        at = KeyPath(findings, ("volumes", name))
+        key_path = KeyPath(findings, ("volumes", name))
         volume = app.volumes[name]
         if name not in names:
-            at["x-fairway"]["backup"].warn(f"{UNMOUNTED}; `fairway plan` shows the volumes that stand for paths")
+            key_path["x-fairway"]["backup"].warn(f"{UNMOUNTED}; `fairway plan` shows the volumes that stand for paths")
             del app.volumes[name]
         elif volume != (only_schedule := control_pb2.VolumeSpec(backup=volume.backup)):
-            at.warn("stands for a path, and takes only x-fairway.backup")
+            key_path.warn("stands for a path, and takes only x-fairway.backup")
             volume.CopyFrom(only_schedule)
 
 
-def _choices(service: Any, at: KeyPath) -> dict[str, tuple[Choice, KeyPath]]:
+def _choices(service: Any, key_path: KeyPath) -> dict[str, tuple[Choice, KeyPath]]:
     """Returns a service's `x-fairway.mounts` settings by mount target."""
-    found = {}
-    for target, word in entries(entries(service.get("x-fairway"), at).get("mounts"), at).items():
+    choices = {}
+    for target, value in entries(entries(service.get("x-fairway"), key_path).get("mounts"), key_path).items():
         try:
-            found[posixpath.normpath(target)] = _CHOICES.parse(word), at[target]
+            choices[posixpath.normpath(target)] = _CHOICES.parse(value), key_path[target]
         except ValueError as error:
-            at[target].refuse(str(error))
-    return found
+            key_path[target].refuse(str(error))
+    return choices

@@ -22,20 +22,20 @@ class Variable:
 
 def variables(files: Iterable[File]) -> list[Variable]:
     """Returns each variable once, sorted by name."""
-    found: dict[str, Variable] = {}
+    by_name: dict[str, Variable] = {}
     for file in files:
         for document in file.documents:
             for text in _texts(document.root):
                 for name, operator, word in variable_references(text):
-                    known = found.get(name, Variable(name))
+                    previous = by_name.get(name, Variable(name))
                     kind = operator[-1:]
-                    found[name] = Variable(
+                    by_name[name] = Variable(
                         name,
-                        required=known.required or kind == "?",
-                        default=known.default or (word if kind == "-" else ""),
-                        alternate=known.alternate or (word if kind == "+" else ""),
+                        required=previous.required or kind == "?",
+                        default=previous.default or (word if kind == "-" else ""),
+                        alternate=previous.alternate or (word if kind == "+" else ""),
                     )
-    return sorted(found.values(), key=lambda variable: variable.name)
+    return sorted(by_name.values(), key=lambda variable: variable.name)
 
 
 def _texts(node: Node) -> Iterator[str]:

@@ -37,13 +37,13 @@ class Choices:
     profiles: Sequence[str] = ()  # in place of COMPOSE_PROFILES
     env_files: Sequence[str] = ()  # in place of `.env` in the project's folder
     project_directory: str = ""  # in place of the first file's folder
-    keeps_variables: bool = False  # ${...} stays as it is written
+    keeps_variables: bool = False  # leave ${...} uninterpolated
     checks: bool = True  # run the consistency checks
     keeps_problems: bool = False  # defer non-fatal errors, so that `Model.refuse` raises them with later ones
-    services: Sequence[str] = ()  # only these and what they depend on, whatever their profiles
+    services: Sequence[str] = ()  # load only these services and their dependencies, whatever their profiles
     enabled: Sequence[str] = ()  # services whose profiles are activated
     readable: Sequence[str] = ()  # folders that the files may read besides the project's
-    region: str = ""  # whose override files are read last
+    region: str = ""  # the region whose override files are read last
 
 
 class NoComposeFile(Exception):
@@ -59,7 +59,7 @@ class Model:
     folder: str  # the base of relative paths
     files: Sequence[File]  # all files read, also through `include` and `extends`
     environment: Mapping[str, str]  # the variables; the shell's override those from env files
-    profiles: frozenset[str]  # the active ones
+    profiles: frozenset[str]  # the active profiles
     hidden: Mapping[str, tuple[str, ...]]  # disabled services, with the profiles that enable them
     warnings: Sequence[str]
     # The values of configs and secrets with `environment: NAME`, keyed like ("secrets", "password"). They are stored
@@ -74,9 +74,9 @@ class Model:
 
         Unknown keys and x- keys are kept as written.
         """
-        found = to_plain_values(self.tree)
-        assert isinstance(found, dict)
-        return found
+        values = to_plain_values(self.tree)
+        assert isinstance(values, dict)
+        return values
 
     @cached_property
     def written(self) -> dict[Path, str]:
@@ -104,16 +104,18 @@ def load(paths: Sequence[str | FilePath], environment: Mapping[str, str], choice
     findings = Findings(str(paths[0]) if paths else "", Boundary(environment, choices.readable))
     if [str(path) for path in paths].count(finding.STANDARD_INPUT) > 1:
         findings.refuse(Place(STANDARD_INPUT, 0), (), "it is given twice, and can be read once")
-    found = finding.find(
+    found_files = finding.find(
         [str(path) for path in paths], environment, choices.env_files, choices.project_directory, findings
     )
-    overrides = finding.region_overrides(found.paths, choices.region, working_folder(environment), findings)
+    overrides = finding.region_overrides(found_files.paths, choices.region, working_folder(environment), findings)
     findings.raise_any()
-    if not found.paths:
+    if not found_files.paths:
         raise NoComposeFile
     loader = _loader(working_folder(environment), environment, choices, findings)
-    files = [file for path in (*found.paths, *overrides) if (file := _file(path, found, loader)) is not None]
-    return _model(files, found, choices, loader)
+    files = [
+        file for path in (*found_files.paths, *overrides) if (file := _load_file(path, found_files, loader)) is not None
+    ]
+    return _model(files, found_files, choices, loader)
 
 
 def parse(
@@ -135,18 +137,18 @@ def parse(
     return _model(files, finding.FoundFiles([file], str(folder), variables), choices, loader)
 
 
-def _loader(here: str, environment: Mapping[str, str], choices: Choices, findings: Findings) -> Loader:
+def _loader(working_dir: str, environment: Mapping[str, str], choices: Choices, findings: Findings) -> Loader:
     home = environment.get("HOME") or str(home_folder())
-    return Loader(findings, here, home, choices.keeps_variables)
+    return Loader(findings, working_dir, home, choices.keeps_variables)
 
 
-def _model(files: Sequence[File], found: finding.FoundFiles, choices: Choices, loader: Loader) -> Model:
+def _model(files: Sequence[File], found_files: finding.FoundFiles, choices: Choices, loader: Loader) -> Model:
     findings = loader.findings
     findings.raise_any()
-    name, named = _name(files, found, choices, findings)
+    name, named = _project_name(files, found_files, choices, findings)
     findings.raise_any()
-    variables = {**found.variables, "COMPOSE_PROJECT_NAME": name}
-    root = loader.project(files, Level(found.folder, variables))
+    variables = {**found_files.variables, "COMPOSE_PROJECT_NAME": name}
+    root = loader.project(files, Level(found_files.folder, variables))
     if root is None:
         findings.raise_any()
         findings.refuse(Place(files[0].name, 1), (), "the file is empty; it needs services")
@@ -154,24 +156,26 @@ def _model(files: Sequence[File], found: finding.FoundFiles, choices: Choices, l
     assert root is not None
     profiles = _profiles(choices, variables)
     root = implied.with_defaults(root, name)
-    enabled = (service for key, service in root.entries("services").items() if key in choices.enabled)
-    profiles = profiles.union(*(_names(service.get("profiles")) for service in enabled))
-    hidden, tree = _tree(root, profiles, choices, variables, findings)
+    enabled_services = (service for key, service in root.entries("services").items() if key in choices.enabled)
+    profiles = profiles.union(*(_profile_names(service.get("profiles")) for service in enabled_services))
+    disabled, tree = _canonical_tree(root, profiles, choices, variables, findings)
     if not choices.keeps_problems:
         findings.raise_any()
-    read = tuple({id(file): file for file in (*files, *loader.read)}.values())
+    all_files = tuple({id(file): file for file in (*files, *loader.read)}.values())
     warnings = findings.warnings
     values = loader.values
-    return Model(name, named, found.folder, read, variables, profiles, hidden, warnings, values, tree, findings)
+    return Model(
+        name, named, found_files.folder, all_files, variables, profiles, disabled, warnings, values, tree, findings
+    )
 
 
-def _file(path: str, found: finding.FoundFiles, loader: Loader) -> File | None:
+def _load_file(path: str, found_files: finding.FoundFiles, loader: Loader) -> File | None:
     if path != finding.STANDARD_INPUT:
         return loader.file(join_path(loader.here, path), loader.called(path))
-    place = f"{found.folder}/{finding.STANDARD_INPUT}"
+    pseudo_path = f"{found_files.folder}/{finding.STANDARD_INPUT}"
     try:
         text = encodings.decoded(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX)
-        return File(STANDARD_INPUT, place, yaml_tree.documents(text, STANDARD_INPUT))
+        return File(STANDARD_INPUT, pseudo_path, yaml_tree.documents(text, STANDARD_INPUT))
     except encodings.NotText as error:
         loader.findings.refuse(Place(STANDARD_INPUT, error.line), (), str(error))
     except yaml_tree.YamlRefused as error:
@@ -184,96 +188,108 @@ def normalised(name: str) -> str:
     return re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
 
 
-def _name(files: Sequence[File], found: finding.FoundFiles, choices: Choices, findings: Findings) -> tuple[str, bool]:
+def _project_name(
+    files: Sequence[File], found_files: finding.FoundFiles, choices: Choices, findings: Findings
+) -> tuple[str, bool]:
     """Returns the project's name, and whether it was set explicitly."""
-    given = (("--name", choices.name), ("COMPOSE_PROJECT_NAME", found.variables.get("COMPOSE_PROJECT_NAME", "")))
-    for source, name in given:
+    explicit_names = (
+        ("--name", choices.name),
+        ("COMPOSE_PROJECT_NAME", found_files.variables.get("COMPOSE_PROJECT_NAME", "")),
+    )
+    for source, name in explicit_names:
         if name:
             if not _NAME.fullmatch(name):
                 rule = "lower-case letters, digits, - and _, beginning with a letter or digit"
                 findings.refuse(Place(files[0].name, 0), (), f"{source} {name}: the name of a project is {rule}")
             return name, True
-    declared = None
+    name_node = None
     for file in files:
         for document in file.documents:
             node = document.root.get("name")
-            declared = node if node is not None and node.is_scalar and node.text else declared
-    if declared is None:
-        if name := normalised(FilePath(found.folder).name):
+            name_node = node if node is not None and node.is_scalar and node.text else name_node
+    if name_node is None:
+        if name := normalised(FilePath(found_files.folder).name):
             return name, False
         message = "the folder's name makes no name for the project; use --name, or name: at the top"
         findings.refuse(Place(files[0].name, 0), (), message)
         return "", False
     try:
         name = (
-            declared.text
+            name_node.text
             if choices.keeps_variables
-            else interpolate(declared.text, found.variables, lambda variable: None)
+            else interpolate(name_node.text, found_files.variables, lambda variable: None)
         )
     except VariableError as error:
-        findings.refuse(declared.place, ("name",), str(error))
+        findings.refuse(name_node.place, ("name",), str(error))
         return "", False
     if not normalised(name):
-        findings.refuse(declared.place, ("name",), f"{declared.text!r} makes no name for the project")
+        findings.refuse(name_node.place, ("name",), f"{name_node.text!r} makes no name for the project")
     return normalised(name), True
 
 
 def _profiles(choices: Choices, variables: Mapping[str, str]) -> frozenset[str]:
-    named = choices.profiles or variables.get("COMPOSE_PROFILES", "").split(",")
-    return frozenset(profile.strip() for profile in named if profile.strip())
+    names = choices.profiles or variables.get("COMPOSE_PROFILES", "").split(",")
+    return frozenset(profile.strip() for profile in names if profile.strip())
 
 
-def _tree(
-    root: Node, asked: frozenset[str], choices: Choices, variables: Mapping[str, str], findings: Findings
+def _canonical_tree(
+    root: Node, active_profiles: frozenset[str], choices: Choices, variables: Mapping[str, str], findings: Findings
 ) -> tuple[dict[str, tuple[str, ...]], Node]:
     """Returns the disabled services with their profiles, and the rest of the project as Compose prints it."""
-    hidden: dict[str, tuple[str, ...]] = {}
+    disabled: dict[str, tuple[str, ...]] = {}
     services: dict[str, Node] = {}
     for key, service in root.entries("services").items():
         profiles = service.get("profiles")
-        named = tuple(str(profile.value) for profile in profiles.value) if profiles is not None else ()
-        if named and ALL_PROFILES not in asked and not asked.intersection(named) and key not in choices.services:
-            hidden[key] = named
+        service_profiles = tuple(str(profile.value) for profile in profiles.value) if profiles is not None else ()
+        if (
+            service_profiles
+            and ALL_PROFILES not in active_profiles
+            and not active_profiles.intersection(service_profiles)
+            and key not in choices.services
+        ):
+            disabled[key] = service_profiles
         else:
             services[key] = service
     if choices.services:
         services = _select_services(services, choices.services, root.place.file, findings)
-    known = {profile for service in root.entries("services").values() for profile in _names(service.get("profiles"))}
-    for profile in sorted(asked - known - {ALL_PROFILES}):
+    defined_profiles = {
+        profile for service in root.entries("services").values() for profile in _profile_names(service.get("profiles"))
+    }
+    for profile in sorted(active_profiles - defined_profiles - {ALL_PROFILES}):
         findings.warn(Place(root.place.file, 0), (), f"no service has the profile {profile}")
     consistency.warn_of_unused_backups(root, findings)
     place = root.value["services"].place
     root = root.with_entries({"services": Node(services, place)})
     if choices.checks:
-        consistency.check(root, hidden, findings)
+        consistency.check(root, disabled, findings)
     root = consistency.used_parts(root)
     if not choices.keeps_variables:
         services = {
             key: implied.resolve_environment(service, key, variables, findings) for key, service in services.items()
         }
         root = root.with_entries({"services": Node(services, place)})
-    shown = PROJECT.shown(root)
-    assert shown is not None
-    if "services" not in shown.value:
-        shown = shown.with_entries({"services": Node({}, place)})
-    return hidden, shown
+    canonical_root = PROJECT.shown(root)
+    assert canonical_root is not None
+    if "services" not in canonical_root.value:
+        canonical_root = canonical_root.with_entries({"services": Node({}, place)})
+    return disabled, canonical_root
 
 
 def _select_services(
     services: Mapping[str, Node], names: Sequence[str], file: str, findings: Findings
 ) -> dict[str, Node]:
     """Returns the named services and all their dependencies."""
-    found: dict[str, Node] = {}
+    selected: dict[str, Node] = {}
     pending = [*names]
     while pending:
         name = pending.pop()
-        if name in services and name not in found:
-            found[name] = services[name]
+        if name in services and name not in selected:
+            selected[name] = services[name]
             pending += services[name].entries("depends_on")
         elif name not in services and name in names:
             findings.refuse(Place(file, 0), (), f"there is no service {name}")
-    return {name: service for name, service in services.items() if name in found}
+    return {name: service for name, service in services.items() if name in selected}
 
 
-def _names(profiles: Node | None) -> list[str]:
+def _profile_names(profiles: Node | None) -> list[str]:
     return [str(profile.value) for profile in profiles.value] if profiles is not None else []

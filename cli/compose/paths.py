@@ -12,10 +12,10 @@ from pathlib import Path
 
 def working_folder(environment: Mapping[str, str]) -> str:
     """Returns the working folder, preferring the shell's PWD, which preserves symlinks."""
-    named = environment.get("PWD", "")
+    shell_pwd = environment.get("PWD", "")
     try:
-        if Path(named).is_absolute() and Path(named).samefile("."):
-            return named
+        if Path(shell_pwd).is_absolute() and Path(shell_pwd).samefile("."):
+            return shell_pwd
     except OSError:
         pass
     return Path.cwd().as_posix()
@@ -23,8 +23,8 @@ def working_folder(environment: Mapping[str, str]) -> str:
 
 def join_path(folder: str, path: str) -> str:
     """Returns `path` resolved against `folder` and normalised."""
-    found = os.path.normpath(os.path.join(folder or "/", path))  # noqa: PTH118 - strings throughout
-    return (found[1:] if found.startswith("//") else found).replace(os.sep, "/")
+    joined = os.path.normpath(os.path.join(folder or "/", path))  # noqa: PTH118 - strings throughout
+    return (joined[1:] if joined.startswith("//") else joined).replace(os.sep, "/")
 
 
 def folder_of(path: str) -> str:

@@ -44,21 +44,21 @@ def place_of(data: bytes, file: str, path: Path) -> Place:
     return nearest(root, path).place
 
 
-def _policies(data: Any, top: KeyPath) -> list[objects_pb2.Policy]:
-    sections = entries(data, top)
+def _policies(data: Any, root_path: KeyPath) -> list[objects_pb2.Policy]:
+    sections = entries(data, root_path)
     for key in sections.keys() - {"policies"}:
-        top[key].refuse("is not supported by Fairway")
-    at = top["policies"]
+        root_path[key].refuse("is not supported by Fairway")
+    policies_path = root_path["policies"]
     policies = []
-    for place, entry in elements(sections.get("policies"), at):
+    for entry_path, entry in elements(sections.get("policies"), policies_path):
         policy = objects_pb2.Policy()
-        before = len(top.findings.problems)
-        POLICY.read(entry, policy, place)
-        if "selects" not in entries(entry, place):
-            place.refuse("needs selects; selects: {} is every service of the tenant")
-        if len(top.findings.problems) == before:
-            check_policy(policy, place)
+        problem_count = len(root_path.findings.problems)
+        POLICY.read(entry, policy, entry_path)
+        if "selects" not in entries(entry, entry_path):
+            entry_path.refuse("needs selects; selects: {} is every service of the tenant")
+        if len(root_path.findings.problems) == problem_count:
+            check_policy(policy, entry_path)
         policies.append(policy)
-    if not policies and not top.findings.problems:
-        at.refuse("has no policies")
+    if not policies and not root_path.findings.problems:
+        policies_path.refuse("has no policies")
     return policies

@@ -15,12 +15,12 @@ from ruamel.yaml.representer import SafeRepresenter
 from cli.compose.yaml_scalars import value_of
 
 _ORDER = ("name", "services", "networks", "volumes", "secrets", "configs")
-_NAMED = frozenset(_ORDER[1:])
-# YAML 1.1 took these for true and false.
-_OLD_WORDS = frozenset({"y", "n", "yes", "no", "on", "off"})
-_OLD_NUMBER = re.compile(r"[-+]?[0-9][0-9_:.,eExXoObB-]*")
+_NAMED_SECTIONS = frozenset(_ORDER[1:])
+# YAML 1.1 reads these as booleans, so they are quoted.
+_YAML_1_1_BOOLEANS = frozenset({"y", "n", "yes", "no", "on", "off"})
+_YAML_1_1_NUMBER = re.compile(r"[-+]?[0-9][0-9_:.,eExXoObB-]*")
 # Keys that are omitted when empty, as (section, key).
-_SILENT = frozenset(
+_OMITTED_IF_EMPTY = frozenset(
     {
         ("services", "command"),
         ("services", "entrypoint"),
@@ -45,7 +45,7 @@ def as_yaml(data: Mapping[str, Any], *, escape: bool) -> str:
     yaml.indent(mapping=2, sequence=4, offset=2)
     yaml.width = 1 << 20
     stream = io.StringIO()
-    yaml.dump(_order_sections(_loud(_escaped(data) if escape else data)), stream)
+    yaml.dump(_order_sections(_without_empty_defaults(_escaped(data) if escape else data)), stream)
     return stream.getvalue()
 
 
@@ -60,24 +60,28 @@ def _escaped(value: Any) -> Any:
 def _order_sections(data: Mapping[str, Any]) -> dict[str, Any]:
     """Puts the sections in the conventional order, and sorts their entries by name."""
     keys = sorted(data, key=lambda key: (_ORDER.index(key) if key in _ORDER else len(_ORDER), key))
-    return {key: dict(sorted(data[key].items())) if key in _NAMED else data[key] for key in keys}
+    return {key: dict(sorted(data[key].items())) if key in _NAMED_SECTIONS else data[key] for key in keys}
 
 
-def _loud(data: Mapping[str, Any]) -> dict[str, Any]:
-    found = {**data}
+def _without_empty_defaults(data: Mapping[str, Any]) -> dict[str, Any]:
+    result = {**data}
     for kind in ("services", "networks"):
         if kind in data:
-            found[kind] = {name: _part(part, kind) for name, part in data[kind].items()}
-    return found
+            result[kind] = {name: _without_empty_keys(definition, kind) for name, definition in data[kind].items()}
+    return result
 
 
-def _part(part: Any, kind: str) -> Any:
-    if not isinstance(part, Mapping):
-        return part
-    found = {key: value for key, value in part.items() if (kind, key) not in _SILENT or value not in (None, {})}
-    if isinstance(found.get("deploy"), Mapping):
-        found["deploy"] = _part(found["deploy"], "deploy")
-    return found
+def _without_empty_keys(definition: Any, kind: str) -> Any:
+    if not isinstance(definition, Mapping):
+        return definition
+    result = {
+        key: value
+        for key, value in definition.items()
+        if (kind, key) not in _OMITTED_IF_EMPTY or value not in (None, {})
+    }
+    if isinstance(result.get("deploy"), Mapping):
+        result["deploy"] = _without_empty_keys(result["deploy"], "deploy")
+    return result
 
 
 class _Representer(SafeRepresenter):
@@ -85,13 +89,13 @@ class _Representer(SafeRepresenter):
         return True
 
 
-def _text(representer: SafeRepresenter, value: str) -> ScalarNode:
+def _represent_string(representer: SafeRepresenter, value: str) -> ScalarNode:
     style = None
     if "\n" in value and value.strip("\n") and all(char.isprintable() or char == "\n" for char in value):
         style = "|"
-    elif value_of(value) is not value or value.lower() in _OLD_WORDS or _OLD_NUMBER.fullmatch(value):
+    elif value_of(value) is not value or value.lower() in _YAML_1_1_BOOLEANS or _YAML_1_1_NUMBER.fullmatch(value):
         style = '"'
     return representer.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
 
-_Representer.add_representer(str, _text)
+_Representer.add_representer(str, _represent_string)

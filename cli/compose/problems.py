@@ -49,11 +49,11 @@ class ComposeRefused(Exception):
     def __init__(self, file: str, problems: list[Problem]) -> None:
         self.file = file
         self.problems = sorted(set(problems), key=lambda problem: (problem.file, problem))
-        shown = [render(file, problem) for problem in self.problems[:PROBLEMS_SHOWN_MAX]]
-        hidden = len(self.problems) - len(shown)
-        if hidden > 0:
-            shown.append(f"... and {hidden} more")
-        super().__init__("\n".join(shown))
+        lines = [render(file, problem) for problem in self.problems[:PROBLEMS_SHOWN_MAX]]
+        omitted_count = len(self.problems) - len(lines)
+        if omitted_count > 0:
+            lines.append(f"... and {omitted_count} more")
+        super().__init__("\n".join(lines))
 
 
 def render(file: str, problem: Problem) -> str:
@@ -61,5 +61,5 @@ def render(file: str, problem: Problem) -> str:
     separator = " " if problem.message.split(" ", 1)[0] in _VERBS else ": "
     subject = f"{problem.path}{separator}" if problem.path else ""
     file = problem.file or file
-    where = f"{file}:{problem.line}" if problem.line else file
-    return f"{where}: {subject}{problem.message}"
+    location = f"{file}:{problem.line}" if problem.line else file
+    return f"{location}: {subject}{problem.message}"

@@ -22,7 +22,7 @@ from spec.app import check_app, read_app
 from spec.problems import Diagnostics, Problem
 
 __all__ = ["Choices", "Project", "load", "parse", "validate"]
-PLACES_SHOWN = 3
+PLACES_SHOWN = 3  # how many further keys a repeated warning lists
 
 
 @dataclass(frozen=True)
@@ -56,82 +56,86 @@ def parse(text: str, file: str, folder: Path, variables: Mapping[str, str], choi
     return _project(model.parse(text, file, folder, variables, choices))
 
 
-def validate(read: Model) -> tuple[list[str], bool]:
+def validate(loaded: Model) -> tuple[list[str], bool]:
     """Returns the error lines that a deploy would print, and whether it would fail on every machine."""
-    findings = _findings(read)
+    diagnostics = _new_diagnostics(loaded)
     try:
-        _project(read, findings)
-    except ComposeRefused as refused:
-        local = [_may_be_local(read, findings, problem) for problem in findings.problems]
-        return str(refused).splitlines(), not (local and all(local))
+        _project(loaded, diagnostics)
+    except ComposeRefused as refusal:
+        is_local = [_may_be_local(loaded, diagnostics, problem) for problem in diagnostics.problems]
+        return str(refusal).splitlines(), not (is_local and all(is_local))
     return [], False
 
 
-def _may_be_local(read: Model, findings: Diagnostics, problem: Problem) -> bool:
+def _may_be_local(loaded: Model, diagnostics: Diagnostics, problem: Problem) -> bool:
     """Returns whether the problem may come from a file or variable that only this machine lacks."""
-    if problem.path in findings.unknown_keys:
+    if problem.path in diagnostics.unknown_keys:
         return False
-    nodes = all_nodes(nearest(read.tree, problem.path))
-    return problem.path in findings.missing_here or any(node.place in read.findings.with_unset for node in nodes)
+    nodes = all_nodes(nearest(loaded.tree, problem.path))
+    return problem.path in diagnostics.missing_here or any(node.place in loaded.findings.with_unset for node in nodes)
 
 
-def _findings(read: Model) -> Diagnostics:
-    return Diagnostics(read_file=partial(_read_file, read), variables=read.environment)
+def _new_diagnostics(loaded: Model) -> Diagnostics:
+    return Diagnostics(read_file=partial(_read_file, loaded), variables=loaded.environment)
 
 
-def _project(read: Model, findings: Diagnostics | None = None) -> Project:
-    read = with_routes(read)
-    findings = findings or _findings(read)
-    app = read_app(read.data, findings, read.values)
-    mounts = list(collect(app, read, findings))
-    if not findings.problems:  # else a mount may be missing only because it could not be read
-        settle_schedules(app, mounts, read, findings)
+def _project(loaded: Model, diagnostics: Diagnostics | None = None) -> Project:
+    loaded = with_routes(loaded)
+    diagnostics = diagnostics or _new_diagnostics(loaded)
+    app = read_app(loaded.data, diagnostics, loaded.values)
+    mounts = list(collect(app, loaded, diagnostics))
+    if not diagnostics.problems:  # else a mount may be missing only because it could not be read
+        settle_schedules(app, mounts, loaded, diagnostics)
     for name, network in app.networks.items():
-        if network.ipv6_wanted_line:  # for clusters that refuse it
-            network.ipv6_wanted_line = read.place(("networks", name, "enable_ipv6")).line
-    if read.hidden and not app.services:
-        names = ", ".join(sorted({profile for profiles in read.hidden.values() for profile in profiles}))
-        read.refuse([(("services",), f"has profiles on every service; choose one with --profile: {names}")])
-    problems = findings.problems
-    if not read.findings.refused:  # otherwise the checks would complain about parts that failed to load
-        known = [problem.path for problem in problems]
+        if network.ipv6_wanted_line:  # clusters that reject IPv6 report this line
+            network.ipv6_wanted_line = loaded.place(("networks", name, "enable_ipv6")).line
+    if loaded.hidden and not app.services:
+        names = ", ".join(sorted({profile for profiles in loaded.hidden.values() for profile in profiles}))
+        loaded.refuse([(("services",), f"has profiles on every service; choose one with --profile: {names}")])
+    problems = diagnostics.problems
+    if not loaded.findings.refused:  # otherwise the checks would complain about parts that failed to load
+        problem_paths = [problem.path for problem in problems]
         app_warnings: list[Problem] = []
-        checked = map(findings.written, check_app(app, app_warnings))
-        findings.warnings += [
-            warning for warning in map(findings.written, app_warnings) if warning not in findings.warnings
+        app_problems = map(diagnostics.written, check_app(app, app_warnings))
+        diagnostics.warnings += [
+            warning for warning in map(diagnostics.written, app_warnings) if warning not in diagnostics.warnings
         ]
-        problems += [problem for problem in checked if not any(_paths_overlap(problem.path, path) for path in known)]
-    read.refuse((problem.path, problem.message) for problem in problems)
-    warnings = [*read.warnings, *_warnings(read, findings.warnings)]
-    return Project(app, warnings, mounts, read)
+        problems += [
+            problem for problem in app_problems if not any(_paths_overlap(problem.path, path) for path in problem_paths)
+        ]
+    loaded.refuse((problem.path, problem.message) for problem in problems)
+    warnings = [*loaded.warnings, *_warnings(loaded, diagnostics.warnings)]
+    return Project(app, warnings, mounts, loaded)
 
 
-def _paths_overlap(one: tuple[str | int, ...], other: tuple[str | int, ...]) -> bool:
+def _paths_overlap(first: tuple[str | int, ...], second: tuple[str | int, ...]) -> bool:
     """Returns whether either path contains the other, so that an invalid value is not reported twice."""
-    shorter = min(len(one), len(other))
-    return one[:shorter] == other[:shorter]
+    shorter = min(len(first), len(second))
+    return first[:shorter] == second[:shorter]
 
 
-def _read_file(read: Model, path: str, bytes_max: int) -> bytes:
+def _read_file(loaded: Model, path: str, bytes_max: int) -> bytes:
     """Reads the file of a secret, config or seccomp profile, if the project is allowed to."""
     keys = (
         (kind, name, "file")
         for kind in ("secrets", "configs")
-        for name, part in (read.data.get(kind) or {}).items()
-        if isinstance(part, dict) and part.get("file") == path
+        for name, definition in (loaded.data.get(kind) or {}).items()
+        if isinstance(definition, dict) and definition.get("file") == path
     )
     key = next(keys, ("services",))
-    read.findings.boundary.check(Path(read.folder, path), read.findings.key(read.place(key), key))
-    with Path(read.folder, path).open("rb") as file:
+    loaded.findings.boundary.check(Path(loaded.folder, path), loaded.findings.key(loaded.place(key), key))
+    with Path(loaded.folder, path).open("rb") as file:
         return file.read(bytes_max)
 
 
-def _warnings(read: Model, found: Iterable[Problem]) -> Iterator[str]:
+def _warnings(loaded: Model, problems: Iterable[Problem]) -> Iterator[str]:
     """Yields one line per distinct warning, with its first location and the other keys it applies to."""
-    places: dict[str, list[tuple[str | int, ...]]] = {}
-    for problem in found:
-        places.setdefault(problem.message, []).append(problem.path)
-    for message, (first, *others) in places.items():
-        more = f" and {len(others) - PLACES_SHOWN} more" if len(others) > PLACES_SHOWN else ""
-        also = f" (also {', '.join(format_key_path(path) for path in others[:PLACES_SHOWN])}{more})" if others else ""
-        yield read.findings.line(read.place(first), first, message + also)
+    paths_by_message: dict[str, list[tuple[str | int, ...]]] = {}
+    for problem in problems:
+        paths_by_message.setdefault(problem.message, []).append(problem.path)
+    for message, (first, *others) in paths_by_message.items():
+        more_text = f" and {len(others) - PLACES_SHOWN} more" if len(others) > PLACES_SHOWN else ""
+        also_text = (
+            f" (also {', '.join(format_key_path(path) for path in others[:PLACES_SHOWN])}{more_text})" if others else ""
+        )
+        yield loaded.findings.line(loaded.place(first), first, message + also_text)

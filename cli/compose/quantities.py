@@ -8,7 +8,7 @@ from decimal import Decimal
 
 from spec.values import NANOSECONDS, duration_ns
 
-_PART = re.compile(r"(\d{1,19}(?:\.\d{0,30})?|\.\d{1,30})(ns|us|µs|μs|ms|s|m|h|d|w)")
+_DURATION_TERM = re.compile(r"(\d{1,19}(?:\.\d{0,30})?|\.\d{1,30})(ns|us|µs|μs|ms|s|m|h|d|w)")
 _SIZE = re.compile(r"(\d{1,19}(?:\.\d{0,30})?)\s*([kmgtp]?)(?:i?b)?", re.IGNORECASE)
 _SHIFTS = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40, "p": 50}
 _INTEGER_MAX = (1 << 63) - 1
@@ -18,7 +18,7 @@ def duration(text: str) -> str:
     """Normalises a duration, such as "90s" to "1m30s". Raises ValueError."""
     stripped = text.strip()
     sign, rest = ("-", stripped[1:]) if stripped.startswith("-") else ("", stripped.removeprefix("+"))
-    total = duration_ns(rest, _PART, text)
+    total = duration_ns(rest, _DURATION_TERM, text)
     if total > _INTEGER_MAX:
         raise ValueError(f"{text!r} is longer than 292 years")
     return (sign if total else "") + _duration_text(int(total))
@@ -63,10 +63,10 @@ def integer(text: str) -> int:
 def single(value: float) -> float:
     """Rounds to single precision as Compose does, choosing the shortest decimal form so that 1.1 stays 1.1."""
     try:
-        (kept,) = struct.unpack("f", struct.pack("f", value))
+        (rounded,) = struct.unpack("f", struct.pack("f", value))
     except OverflowError as error:
         raise ValueError(f"{value!r} is too large") from error
     for digits in range(1, 10):
-        if struct.pack("f", near := float(f"{kept:.{digits}g}")) == struct.pack("f", kept):
-            return near
-    return float(kept)
+        if struct.pack("f", candidate := float(f"{rounded:.{digits}g}")) == struct.pack("f", rounded):
+            return candidate
+    return float(rounded)

@@ -28,9 +28,9 @@ class Reading:
     @cached_property
     def again(self) -> Reading:
         """Returns a context for values that are already interpolated, in which dollar signs are literal."""
-        found = Reading(self.findings, self.folder, self.home, None)
-        found._keeps_variables = False
-        return found
+        literal_reading = Reading(self.findings, self.folder, self.home, None)
+        literal_reading._keeps_variables = False
+        return literal_reading
 
     def refuse(self, node: Node, path: Path, message: str) -> None:
         self.findings.refuse(node.place, path, message)

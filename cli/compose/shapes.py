@@ -29,8 +29,8 @@ class Shape:
         """Returns the value in canonical form, or None if it is empty or invalid. Errors are reported."""
         value = node.value
         if isinstance(value, dict):
-            found = {key: self.read(reading, child, (*path, key)) for key, child in value.items()}
-            return Node({key: child for key, child in found.items() if child is not None}, node.place)
+            children = {key: self.read(reading, child, (*path, key)) for key, child in value.items()}
+            return Node({key: child for key, child in children.items() if child is not None}, node.place)
         if isinstance(value, list):
             items = [self.read(reading, child, (*path, index)) for index, child in enumerate(value)]
             return Node([child for child in items if child is not None], node.place)
@@ -61,9 +61,9 @@ def merged_entries(old: Node, new: Node, shape_of: Callable[[str], Shape]) -> No
     return Node(entries, old.place)
 
 
-def _scalar(reading: Reading, node: Node, path: Path, wanted: str) -> Node | None:
+def _scalar(reading: Reading, node: Node, path: Path, expected: str) -> Node | None:
     if not node.is_scalar:
-        reading.refuse(node, path, f"must be {wanted}, not a {'mapping' if node.is_mapping else 'list'}")
+        reading.refuse(node, path, f"must be {expected}, not a {'mapping' if node.is_mapping else 'list'}")
         return None
     return None if node.value is None else reading.replaced(node, path)
 
@@ -80,14 +80,14 @@ class Text(_Scalar):
     choices: frozenset[str] = frozenset()
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = _scalar(reading, node, path, "one text")
-        if found is None:
+        scalar = _scalar(reading, node, path, "one text")
+        if scalar is None:
             return None
-        text = found.value if isinstance(found.value, str) else found.text
-        if self.choices and text not in self.choices and not reading.is_open(found):
-            reading.refuse(found, path, f"{text!r} is none of {', '.join(sorted(self.choices))}")
+        text = scalar.value if isinstance(scalar.value, str) else scalar.text
+        if self.choices and text not in self.choices and not reading.is_open(scalar):
+            reading.refuse(scalar, path, f"{text!r} is none of {', '.join(sorted(self.choices))}")
             return None
-        return Node(text, found.place, text)
+        return Node(text, scalar.place, text)
 
     def shown(self, node: Node) -> Node | None:
         return node if node.value else None
@@ -100,10 +100,10 @@ class FilePath(_Scalar):
     remote: Callable[[str], bool] = lambda text: False
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = _TEXT.read(reading, node, path)
-        if found is None or reading.is_open(found) or self.remote(found.value):
-            return found
-        return reading.absolute(found)
+        scalar = _TEXT.read(reading, node, path)
+        if scalar is None or reading.is_open(scalar) or self.remote(scalar.value):
+            return scalar
+        return reading.absolute(scalar)
 
     def shown(self, node: Node) -> Node | None:
         return node if node.value else None
@@ -120,13 +120,13 @@ class Converted(_Scalar):
     zero: Any = None
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = _scalar(reading, node, path, "one value")
-        if found is None or reading.is_open(found):
-            return found
+        scalar = _scalar(reading, node, path, "one value")
+        if scalar is None or reading.is_open(scalar):
+            return scalar
         try:
-            return Node(self.convert(found.value), found.place, found.text)
+            return Node(self.convert(scalar.value), scalar.place, scalar.text)
         except ValueError as error:
-            reading.refuse(found, path, str(error))
+            reading.refuse(scalar, path, str(error))
             return None
 
     def shown(self, node: Node) -> Node | None:
@@ -182,18 +182,18 @@ class Command(Shape):
             return WORDS.read(reading, node, path)
         if node.value is None:
             return node
-        found = _TEXT.read(reading, node, path)
-        if found is None:
+        text = _TEXT.read(reading, node, path)
+        if text is None:
             return None
         try:
-            words, rest = command_words.split(found.value)
+            arguments, rest = command_words.split(text.value)
         except ValueError as error:
-            reading.refuse(found, path, str(error))
+            reading.refuse(text, path, str(error))
             return None
         if rest:
             message = f"ends before {rest[:40]!r}, as in Compose: no shell runs it; write sh -c '...' for one"
-            reading.findings.warn(found.place, path, message)
-        return Node([text_node(word, found.place) for word in words], found.place)
+            reading.findings.warn(text.place, path, message)
+        return Node([text_node(word, text.place) for word in arguments], text.place)
 
     def merged(self, old: Node, new: Node) -> Node:
         return new
@@ -205,8 +205,8 @@ class HealthTest(Command):
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.is_list or node.value is None:
             return super().read(reading, node, path)
-        found = _TEXT.read(reading, node, path)
-        return found and Node([text_node("CMD-SHELL", found.place), found], found.place)
+        text = _TEXT.read(reading, node, path)
+        return text and Node([text_node("CMD-SHELL", text.place), text], text.place)
 
 
 def full_text(node: Node) -> str:
@@ -237,10 +237,10 @@ class Listed(Shape):
             reading.refuse(node, path, "must be a list")
             return None
         items = node.value if node.is_list else [node]
-        found: list[Node] = []
+        parsed_items: list[Node] = []
         for index, item in enumerate(items):
-            found += self.items(reading, item, (*path, index) if node.is_list else path)
-        return self._distinct(Node(found, node.place))
+            parsed_items += self.items(reading, item, (*path, index) if node.is_list else path)
+        return self._distinct(Node(parsed_items, node.place))
 
     def items(self, reading: Reading, node: Node, path: Path) -> Sequence[Node]:
         """Parses one list item, which may expand to several."""
@@ -251,28 +251,28 @@ class Listed(Shape):
         return self._distinct(Node([*old.value, *new.value], new.place))
 
     def shown(self, node: Node) -> Node | None:
-        items = [found for item in node.value if (found := self.each.shown(item)) is not None]
+        items = [shown_item for item in node.value if (shown_item := self.each.shown(item)) is not None]
         return Node(items, node.place) if items else None
 
     def _distinct(self, node: Node) -> Node:
         if self.same is None:
             return node
-        found: dict[str, Node] = {}
+        by_identity: dict[str, Node] = {}
         for item in node.value:
-            found[self.same(item)] = item  # keeps the position of the first
-        return node if len(found) == len(node.value) else Node(list(found.values()), node.place)
+            by_identity[self.same(item)] = item  # keeps the position of the first
+        return node if len(by_identity) == len(node.value) else Node(list(by_identity.values()), node.place)
 
 
-class _Word(Text):
+class _TextKeptIfEmpty(Text):
     """Parses a string that is kept in the output even if empty."""
 
     def shown(self, node: Node) -> Node | None:
         return node
 
 
-WORDS = Listed(_Word())
-TEXTS = Listed(_Word(), same=before_equals)
-ONE_OR_MORE = Listed(_Word(), one=True, same=before_equals)
+WORDS = Listed(_TextKeptIfEmpty())
+TEXTS = Listed(_TextKeptIfEmpty(), same=before_equals)
+ONE_OR_MORE = Listed(_TextKeptIfEmpty(), one=True, same=before_equals)
 
 
 @dataclass(frozen=True)
@@ -285,13 +285,13 @@ class Pairs(Shape):
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.value is None:
             return None
-        found: dict[str, Node] = {}
+        pairs: dict[str, Node] = {}
         if node.is_mapping:
             for key, child in node.value.items():
                 if not child.is_scalar:
                     reading.refuse(child, (*path, key), "must be one value, not a list or a mapping")
                 else:
-                    self._add(reading, found, key, child, (*path, key))
+                    self._add(reading, pairs, key, child, (*path, key))
         elif node.is_list:
             for index, child in enumerate(node.value):
                 text = _TEXT.read(reading, child, (*path, index))
@@ -302,16 +302,16 @@ class Pairs(Shape):
                     reading.refuse(text, (*path, index), f"{text.value[:60]!r} has no name before '='")
                     continue
                 value = text_node(value, text.place) if equals else Node(None, text.place)
-                found[key.strip()] = self._value(reading, value, (*path, key))
+                pairs[key.strip()] = self._value(reading, value, (*path, key))
         else:
             reading.refuse(node, path, "must be a mapping, or a list of NAME=VALUE")
             return None
-        return Node(found, node.place)
+        return Node(pairs, node.place)
 
-    def _add(self, reading: Reading, found: dict[str, Node], key: str, node: Node, path: Path) -> None:
+    def _add(self, reading: Reading, pairs: dict[str, Node], key: str, node: Node, path: Path) -> None:
         value = reading.replaced(node, path)
         if value is not None:
-            found[key] = self._value(reading, value, path)
+            pairs[key] = self._value(reading, value, path)
 
     def _value(self, reading: Reading, node: Node, path: Path) -> Node:
         if node.value is None:
@@ -344,20 +344,20 @@ class Record(Shape):
             return None
         if not node.is_mapping:
             return self._read_long_form(reading, node, path)
-        found: dict[str, Node] = {}
+        entries: dict[str, Node] = {}
         for key, child in node.value.items():
             shape = self.keys.get(key, ANYTHING)
             if child.value is None and not shape.empty_counts and shape is not ANYTHING:
                 continue
             value = shape.read(reading, child, (*path, key))
             if value is not None:
-                found[key] = value
+                entries[key] = value
         for key in self.required:
-            if key not in found:
+            if key not in entries:
                 if key not in node.value or node.value[key].value is None:
                     reading.refuse(node, path, f"has no {key}")
                 return None
-        return Node(found, node.place)
+        return Node(entries, node.place)
 
     def _read_long_form(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if self.short is None or node.is_list:
@@ -366,10 +366,10 @@ class Record(Shape):
         text = reading.replaced(node, path)
         if text is not None and reading.is_open(text):
             return text
-        long = text and self.short(reading, text, path)
-        if long is None:
+        long_form = text and self.short(reading, text, path)
+        if long_form is None:
             return None
-        return self.read(reading.again, long, path)
+        return self.read(reading.again, long_form, path)
 
     def merged(self, old: Node, new: Node) -> Node:
         if self.replaces or not (old.is_mapping and new.is_mapping):
@@ -379,16 +379,16 @@ class Record(Shape):
     def shown(self, node: Node) -> Node | None:
         if not node.is_mapping:
             return node
-        found: dict[str, Node] = {}
+        entries: dict[str, Node] = {}
         for key, shape in self.keys.items():
             value = node.value.get(key)
             value = value and shape.shown(value)
             if value is None and key in self.always:
                 value = node_of(self.always[key], node.place)
             if value is not None:
-                found[key] = value
-        found.update((key, child) for key, child in node.value.items() if key not in self.keys)
-        return Node(found, node.place)
+                entries[key] = value
+        entries.update((key, child) for key, child in node.value.items() if key not in self.keys)
+        return Node(entries, node.place)
 
 
 @dataclass(frozen=True)
@@ -397,43 +397,43 @@ class NamedMapping(Shape):
 
     each: Shape
     listed: Callable[[Place], Node] | None = None
-    keeps_empty: bool = True  # names without a value
+    keeps_empty: bool = True  # whether names without a value are kept
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.value is None:
             return None
-        found: dict[str, Node] = {}
+        entries: dict[str, Node] = {}
         if node.is_mapping:
             for key, child in node.value.items():
                 value = child if child.value is None else self.each.read(reading, child, (*path, key))
                 if value is not None and (self.keeps_empty or value.value is not None):
-                    found[key] = value
+                    entries[key] = value
         elif node.is_list and self.listed is not None:
             for index, child in enumerate(node.value):
                 text = _TEXT.read(reading, child, (*path, index))
                 if text is not None:
-                    found[text.value] = self.listed(text.place)
+                    entries[text.value] = self.listed(text.place)
         else:
             reading.refuse(node, path, "must be a mapping" if self.listed is None else "must be a list or a mapping")
             return None
-        return Node(found, node.place)
+        return Node(entries, node.place)
 
     def merged(self, old: Node, new: Node) -> Node:
         entries = dict(old.value)
         for key, child in new.value.items():
-            before = entries.get(key)
-            if before is None or before.value is None:
+            previous = entries.get(key)
+            if previous is None or previous.value is None:
                 entries[key] = child
             elif child.value is not None:
-                entries[key] = self.each.merged(before, child)
+                entries[key] = self.each.merged(previous, child)
         return Node(entries, old.place)
 
     def shown(self, node: Node) -> Node | None:
-        found = {
+        entries = {
             key: child if child.value is None else self.each.shown(child) or Node({}, child.place)
             for key, child in node.value.items()
         }
-        return Node(found, node.place) if found else None
+        return Node(entries, node.place) if entries else None
 
 
 def node_of(value: Any, place: Place) -> Node:

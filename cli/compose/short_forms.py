@@ -15,7 +15,7 @@ PORT_MAX = 65535
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?")
 _PROTOCOLS = ("tcp", "udp", "sctp")
 _PROPAGATIONS = frozenset({"rprivate", "private", "rshared", "shared", "rslave", "slave"})
-_NO_EFFECT = frozenset({"", "cached", "delegated", "consistent"})  # for file systems of macOS
+_NO_EFFECT = frozenset({"", "cached", "delegated", "consistent"})  # mount options that only matter on macOS
 
 
 def ports(text: str) -> list[dict[str, Any]]:
@@ -32,18 +32,18 @@ def ports(text: str) -> list[dict[str, Any]]:
         raise ValueError(f"{text!r} has {counts}; the ranges must have the same length")
     if last - first >= PORTS_MAX:
         raise ValueError(f"{text!r} is not a range of at most {PORTS_MAX} ports")
-    found = []
+    entries = []
     for port in sorted(range(first, last + 1), key=str):  # in Compose's order
         entry: dict[str, Any] = {"mode": "ingress"}
         if address:
             entry["host_ip"] = address
         entry["target"] = port
         if published and first == last and published_first != published_last:
-            entry["published"] = f"{published_first}-{published_last}"  # any one of them
+            entry["published"] = f"{published_first}-{published_last}"  # any one port of this range
         elif published:
             entry["published"] = str(published_first + port - first)
-        found.append({**entry, "protocol": protocol})
-    return found
+        entries.append({**entry, "protocol": protocol})
+    return entries
 
 
 def _port_parts(text: str) -> tuple[str, str, str]:
@@ -81,13 +81,13 @@ def mount(reading: Reading, node: Node, path: Path) -> Node | None:
         return None
     source, target = parts[:2] if len(parts) > 1 else ("", parts[0])
     is_bind = source[:1] in (".", "/", "~", "\\") or (_is_drive(source[:1]) and source[1:2] == ":")
-    found: dict[str, Any] = {"type": "bind" if is_bind else "volume", "source": source, "target": target}
+    entry: dict[str, Any] = {"type": "bind" if is_bind else "volume", "source": source, "target": target}
     bind: dict[str, Any] = {}
     volume: dict[str, Any] = {}
     if len(parts) > 2:
         for option in parts[2].split(","):
             if option in ("ro", "rw"):
-                found["read_only"] = option == "ro"
+                entry["read_only"] = option == "ro"
             elif option in _PROPAGATIONS:
                 bind["propagation"] = option
             elif option in ("z", "Z"):
@@ -101,10 +101,10 @@ def mount(reading: Reading, node: Node, path: Path) -> Node | None:
     if is_bind:
         bind["create_host_path"] = True
     if bind:
-        found["bind"] = bind
+        entry["bind"] = bind
     if volume or (not is_bind and len(text) > 2):  # matches Compose's output
-        found["volume"] = volume
-    return node_of(found, node.place)
+        entry["volume"] = volume
+    return node_of(entry, node.place)
 
 
 def _is_drive(text: str) -> bool:
@@ -118,8 +118,8 @@ def device(reading: Reading, node: Node, path: Path) -> Node | None:
         reading.refuse(node, path, f"{node.value!r} is not a device; write it like /dev/net/tun or /dev/a:/dev/b:rw")
         return None
     target, permissions = (*rest, *("", "")[len(rest) :])
-    found = {"source": source, "target": target or source, "permissions": permissions or "rwm"}
-    return node_of(found, node.place)
+    entry = {"source": source, "target": target or source, "permissions": permissions or "rwm"}
+    return node_of(entry, node.place)
 
 
 def extra_host(text: str) -> tuple[str, str]:
@@ -133,10 +133,12 @@ def extra_host(text: str) -> tuple[str, str]:
     return name.strip(), address[1:-1] if address.startswith("[") and address.endswith("]") else address
 
 
-def wrap_under_key(key: str, **more: Any) -> Any:
+def wrap_under_key(key: str, **extra_entries: Any) -> Any:
     """Returns a function that expands a single value into a mapping with that value under `key`."""
 
-    def long(reading: Reading, node: Node, path: Path) -> Node:
-        return Node({key: node, **{name: node_of(value, node.place) for name, value in more.items()}}, node.place)
+    def expand(reading: Reading, node: Node, path: Path) -> Node:
+        return Node(
+            {key: node, **{name: node_of(value, node.place) for name, value in extra_entries.items()}}, node.place
+        )
 
-    return long
+    return expand

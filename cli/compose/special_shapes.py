@@ -69,6 +69,7 @@ class Ports(Listed):
 
 
 def same_port(node: Node) -> str:
+    """Returns a port entry's identity, by which duplicates are found."""
     if node.is_scalar:
         return str(node.value)
     port = {key: child.value for key, child in node.value.items()}
@@ -82,37 +83,38 @@ class Mount(Record):
     """Parses a mount, normalising its target and making the source of a bind mount absolute."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = super().read(reading, node, path)
-        if found is None or not node.is_mapping:
-            return found  # the expansion of a short form has already passed through this method
-        target = found.get("target")
-        source = found.get("source")
+        mount = super().read(reading, node, path)
+        if mount is None or not node.is_mapping:
+            return mount  # the expansion of a short form has already passed through this method
+        target = mount.get("target")
+        source = mount.get("source")
         if target is not None and target.value:
-            found = found.with_entries({"target": text_node(clean(target.value), target.place)})
-        kind = found.get("type")
+            mount = mount.with_entries({"target": text_node(clean(target.value), target.place)})
+        kind = mount.get("type")
         if source is not None and kind is not None and kind.value == "bind" and not reading.is_open(source):
-            found = found.with_entries({"source": reading.absolute(source)})
-        return found
+            mount = mount.with_entries({"source": reading.absolute(source)})
+        return mount
 
 
 def clean(path: str) -> str:
     """Normalises a path inside a container."""
-    found = posixpath.normpath(path)
-    return found[1:] if found.startswith("//") else found
+    normalized = posixpath.normpath(path)
+    return normalized[1:] if normalized.startswith("//") else normalized
 
 
 class Device(Record):
     """Parses a device mapping. The target defaults to the source."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = super().read(reading, node, path)
-        source = found.get("source") if found is not None else None
-        if found is None or source is None or "target" in found.value:
-            return found
-        return found.with_entries({"target": source})
+        device = super().read(reading, node, path)
+        source = device.get("source") if device is not None else None
+        if device is None or source is None or "target" in device.value:
+            return device
+        return device.with_entries({"target": source})
 
 
 def same_target(node: Node) -> str:
+    """Returns a mount's or device's identity, which is its target."""
     target = node.get("target") if node.is_mapping else node
     return str(target.value) if target is not None else ""
 
@@ -127,12 +129,14 @@ def same_file(node: Node) -> str:
 
 
 def file_target(folder: str) -> Callable[[Node], str]:
-    def same(node: Node) -> str:
+    """Returns a function that identifies a config or secret by its target, by default its name in `folder`."""
+
+    def identity(node: Node) -> str:
         target = node.get("target")
         source = node.get("source")
         return str(target.value) if target else f"{folder}/{source.value if source else ''}"
 
-    return same
+    return identity
 
 
 @dataclass(frozen=True)
@@ -156,15 +160,15 @@ class ExtraHosts(Shape):
                     entries.append((text, (*path, index)))
         else:
             reading.refuse(node, path, "must be a mapping, or a list of NAME=ADDRESS")
-        found: list[Node] = []
+        hosts: list[Node] = []
         for entry, entry_path in entries:
             try:
                 name, address_text = short_forms.extra_host(entry.value)
             except ValueError as error:
                 reading.refuse(entry, entry_path, str(error))
                 continue
-            found.append(text_node(f"{name}={address_text}", entry.place))
-        return _deduplicate(found, node.place)
+            hosts.append(text_node(f"{name}={address_text}", entry.place))
+        return _deduplicate(hosts, node.place)
 
     def merged(self, old: Node, new: Node) -> Node:
         return _deduplicate([*old.value, *new.value], new.place)
@@ -190,15 +194,15 @@ class Gpus(Listed):
         text = reading.replaced(node, path) if node.is_scalar else None
         if text is None:
             return list(super().items(reading, node, path))
-        # Compose takes nothing but "all" here.
+        # The only scalar that Compose accepts here is "all".
         return [node_of({"count": -1 if text.value == "all" else text.value}, node.place)]
 
 
 @dataclass(frozen=True)
 class DeviceCount(Shape):
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = reading.replaced(node, path) if node.is_scalar else node
-        return found and (node_of(-1, node.place) if found.value == "all" else WHOLE_SET.read(reading, found, path))
+        count = reading.replaced(node, path) if node.is_scalar else node
+        return count and (node_of(-1, node.place) if count.value == "all" else WHOLE_SET.read(reading, count, path))
 
 
 class DeviceRequest(Record):
@@ -218,13 +222,13 @@ class Extension(Shape):
             return super().merged(old, new)
         entries = dict(old.value)
         for key, child in new.value.items():
-            before = entries.get(key)
-            if before is None or key in ("exec", "command", "entrypoint"):
+            previous = entries.get(key)
+            if previous is None or key in ("exec", "command", "entrypoint"):
                 entries[key] = child
             elif key in ("headers", "environment", "secret_environment", "labels"):
-                entries[key] = Node({**_as_mapping(before), **_as_mapping(child)}, child.place)
+                entries[key] = Node({**_as_mapping(previous), **_as_mapping(child)}, child.place)
             else:
-                entries[key] = self.merged(before, child)
+                entries[key] = self.merged(previous, child)
         return Node(entries, old.place)
 
 
@@ -232,9 +236,10 @@ def _as_mapping(node: Node) -> dict[str, Node]:
     """Converts a list of "name=value" to a mapping."""
     if node.is_mapping:
         return dict(node.value)
-    split = ((item, *str(item.value).partition("=")) for item in node.value or ())
+    assignments = ((item, *str(item.value).partition("=")) for item in node.value or ())
     return {
-        name: text_node(value, item.place) if equals else Node(None, item.place) for item, name, equals, value in split
+        name: text_node(value, item.place) if equals else Node(None, item.place)
+        for item, name, equals, value in assignments
     }
 
 
@@ -242,22 +247,22 @@ class Logging(Record):
     """Merges `logging`, dropping the earlier options if the driver changes."""
 
     def merged(self, old: Node, new: Node) -> Node:
-        before = old.get("driver")
-        after = new.get("driver")
-        is_other = before is not None and after is not None and before.value != after.value
-        return new if is_other else super().merged(old, new)
+        old_driver = old.get("driver")
+        new_driver = new.get("driver")
+        driver_changed = old_driver is not None and new_driver is not None and old_driver.value != new_driver.value
+        return new if driver_changed else super().merged(old, new)
 
 
 class AddressPools(Listed):
     """Merges address pools that have the same subnet."""
 
     def merged(self, old: Node, new: Node) -> Node:
-        found: dict[str, Node] = {}
+        pools_by_subnet: dict[str, Node] = {}
         for pool in [*old.value, *new.value]:
             subnet = pool.get("subnet")
             key = str(subnet.value) if subnet is not None else ""
-            found[key] = self.each.merged(found[key], pool) if key in found else pool
-        return Node(list(found.values()), new.place)
+            pools_by_subnet[key] = self.each.merged(pools_by_subnet[key], pool) if key in pools_by_subnet else pool
+        return Node(list(pools_by_subnet.values()), new.place)
 
 
 @dataclass(frozen=True)
@@ -268,8 +273,8 @@ class ProviderOptions(Shape):
         if not node.is_mapping:
             return None
         shape = Listed(NUMBER_AS_TEXT, one=True)
-        found = {key: shape.read(reading, child, (*path, key)) for key, child in node.value.items()}
-        return Node({key: child for key, child in found.items() if child is not None}, node.place)
+        options = {key: shape.read(reading, child, (*path, key)) for key, child in node.value.items()}
+        return Node({key: child for key, child in options.items() if child is not None}, node.place)
 
 
 @dataclass(frozen=True)
@@ -280,8 +285,13 @@ class SharedPart(Record):
         external = node.get("external")
         if external is not None and external.is_mapping:
             name = external.get("name")
-            more = {"external": node_of(True, external.place), **({"name": name} if name is not None else {})}
-            node = node.with_entries({**more, **({"name": own} if (own := node.get("name")) is not None else {})})
+            legacy_entries = {"external": node_of(True, external.place), **({"name": name} if name is not None else {})}
+            node = node.with_entries(
+                {
+                    **legacy_entries,
+                    **({"name": explicit_name} if (explicit_name := node.get("name")) is not None else {}),
+                }
+            )
         return super().read(reading, node, path)
 
 
@@ -290,9 +300,15 @@ class VolumeOptions(Pairs):
     """Parses `driver_opts`, making `device` absolute if the options bind-mount a local folder."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        found = super().read(reading, node, path)
-        device = found.get("device") if found else None
-        binds = found.get("o") if found else None
-        if found is None or device is None or binds is None or binds.value != "bind" or reading.is_open(device):
-            return found
-        return found.with_entries({"device": reading.absolute(device)})
+        options = super().read(reading, node, path)
+        device = options.get("device") if options else None
+        mount_options = options.get("o") if options else None
+        if (
+            options is None
+            or device is None
+            or mount_options is None
+            or mount_options.value != "bind"
+            or reading.is_open(device)
+        ):
+            return options
+        return options.with_entries({"device": reading.absolute(device)})

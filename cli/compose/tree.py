@@ -53,17 +53,17 @@ class Node:
 
     def at(self, *keys: str) -> Node | None:
         """Returns the descendant reached by following `keys`, or None."""
-        found: Node | None = self
+        node: Node | None = self
         for key in keys:
-            if found is None:
+            if node is None:
                 return None
-            found = found.get(key)
-        return found
+            node = node.get(key)
+        return node
 
     def entries(self, key: str) -> dict[str, Node]:
         """Returns the mapping under `key`, or an empty one."""
-        found = self.get(key)
-        return found.value if found is not None and isinstance(found.value, dict) else {}
+        child = self.get(key)
+        return child.value if child is not None and isinstance(child.value, dict) else {}
 
     def with_entries(self, entries: Mapping[str, Node]) -> Node:
         """Returns a copy of this mapping, updated with `entries`."""

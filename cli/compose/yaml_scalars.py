@@ -32,8 +32,8 @@ def value_of(text: str) -> object:
     digits = text.replace("_", "")
     match = _INTEGER.fullmatch(digits)
     if match:
-        found = next(index for index, group in enumerate(match.groups()[1:]) if group is not None)
-        number = int(match.group(found + 2), _BASES[found])
+        base_index = next(index for index, group in enumerate(match.groups()[1:]) if group is not None)
+        number = int(match.group(base_index + 2), _BASES[base_index])
         number = -number if match.group(1) == "-" else number
         if _INTEGER_MIN <= number <= _INTEGER_MAX:
             return number
@@ -87,7 +87,7 @@ def _float_text(value: float) -> str:
     whole, _, fraction = digits.removeprefix("-").partition(".")
     fraction = "" if fraction == "0" else fraction
     significant = (whole + fraction).lstrip("0")
-    # 0.DIGITS times ten to the `point`
+    # `point` is the exponent for which the value equals 0.<significant> * 10**point.
     point = len(whole.lstrip("0")) + power if whole.lstrip("0") else power - (len(fraction) - len(significant))
     significant = significant.rstrip("0") or "0"
     if not -4 <= point - 1 < 21:

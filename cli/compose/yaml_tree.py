@@ -103,8 +103,8 @@ class _Builder:
                 if count > DOCUMENTS_MAX:
                     raise YamlRefused(self._place(event), f"the file has more than {DOCUMENTS_MAX} documents")
                 self._anchors = {}
-                built = self._build(next(self._events), 1)
-                yield Document(built.node, built.marks)
+                parsed = self._build(next(self._events), 1)
+                yield Document(parsed.node, parsed.marks)
 
     def _place(self, event: Any) -> Place:
         return Place(self._file, event.start_mark.line + 1, event.start_mark.column + 1)
@@ -115,22 +115,22 @@ class _Builder:
             return self._alias(event, depth, place)
         if depth > DEPTH_MAX:
             raise YamlRefused(place, f"nested deeper than {DEPTH_MAX} levels")
-        before = self._size
+        size_before = self._size
         self._count(Size(1, len(event.value) if isinstance(event, ScalarEvent) else 0), place)
         if event.anchor:
             self._anchors[event.anchor] = None
         tag = str(event.tag or "")
         if isinstance(event, ScalarEvent):
-            built = _ParsedNode(self._scalar(event, tag, place), 1, tag)
+            parsed = _ParsedNode(self._scalar(event, tag, place), 1, tag)
         elif isinstance(event, MappingStartEvent):
-            built = self._mapping(depth, place, tag)
+            parsed = self._mapping(depth, place, tag)
         else:
-            built = self._sequence(depth, place, tag)
+            parsed = self._sequence(depth, place, tag)
         if tag in (RESET, OVERRIDE):
-            built.marks = [()]
+            parsed.marks = [()]
         if event.anchor:
-            self._anchors[event.anchor] = built, self._size - before
-        return built
+            self._anchors[event.anchor] = parsed, self._size - size_before
+        return parsed
 
     def _count(self, size: Size, place: Place) -> None:
         self._size += size
@@ -142,11 +142,11 @@ class _Builder:
             raise YamlRefused(place, f"the alias *{event.anchor} has no anchor &{event.anchor} above it")
         if (anchored := self._anchors[event.anchor]) is None:
             raise YamlRefused(place, f"the alias *{event.anchor} refers to something that contains it")
-        built, size = anchored
-        if depth + built.height > DEPTH_MAX + 1:
+        parsed, size = anchored
+        if depth + parsed.height > DEPTH_MAX + 1:
             raise YamlRefused(place, f"nested deeper than {DEPTH_MAX} levels")
         self._count(size, place)
-        return built
+        return parsed
 
     def _scalar(self, event: Any, tag: str, place: Place) -> Node:
         if tag in (RESET, OVERRIDE):
@@ -163,40 +163,42 @@ class _Builder:
 
     def _sequence(self, depth: int, place: Place, tag: str) -> _ParsedNode:
         items: list[Node] = []
-        built = _ParsedNode(Node(items, place), 1, tag)
+        parsed = _ParsedNode(Node(items, place), 1, tag)
         while not isinstance(event := next(self._events), SequenceEndEvent):
             item = self._build(event, depth + 1)
-            built.marks += [(len(items), *path) for path in item.marks]
-            built.height = max(built.height, item.height + 1)
+            parsed.marks += [(len(items), *path) for path in item.marks]
+            parsed.height = max(parsed.height, item.height + 1)
             if item.tag != RESET:
                 items.append(item.node)
-        return built
+        return parsed
 
     def _mapping(self, depth: int, place: Place, tag: str) -> _ParsedNode:
-        own: dict[str, _ParsedNode] = {}
-        merged: dict[str, _ParsedNode] = {}
-        keys: dict[str, Place] = {}
+        explicit_entries: dict[str, _ParsedNode] = {}
+        merged_entries: dict[str, _ParsedNode] = {}
+        key_places: dict[str, Place] = {}
         while not isinstance(event := next(self._events), MappingEndEvent):
-            at = self._place(event)
+            key_place = self._place(event)
             is_merge = isinstance(event, ScalarEvent) and event.value == _MERGE and event.style is None
-            key = self._key(event, depth, at)
+            key = self._key(event, depth, key_place)
             value = self._build(next(self._events), depth + 1)
             if is_merge:
-                self._merge(value, at, merged)
+                self._merge(value, key_place, merged_entries)
                 continue
-            if key in own:
-                raise YamlRefused(at, f"{key} is written twice in one mapping; the first is on line {keys[key].line}")
-            own[key] = value
-            keys[key] = at
-        entries = {**merged, **own}
-        found: dict[str, Node] = {}
+            if key in explicit_entries:
+                raise YamlRefused(
+                    key_place, f"{key} is written twice in one mapping; the first is on line {key_places[key].line}"
+                )
+            explicit_entries[key] = value
+            key_places[key] = key_place
+        entries = {**merged_entries, **explicit_entries}
+        children: dict[str, Node] = {}
         for key, entry in entries.items():
             if entry.tag != RESET:
                 node = entry.node
                 # A value gets its key's location, even if it is an alias. Its children keep their own.
-                found[key] = Node(node.value, keys[key], node.text) if key in keys else node
+                children[key] = Node(node.value, key_places[key], node.text) if key in key_places else node
         return _ParsedNode(
-            Node(found, place),
+            Node(children, place),
             1 + max((entry.height for entry in entries.values()), default=0),
             tag,
             [(key, *path) for key, entry in entries.items() for path in entry.marks],

@@ -26,7 +26,9 @@ Keys = dict[str, Any]  # a route's keys, as in a Compose file
 
 @dataclass(frozen=True)
 class Rule:
-    at: Source
+    """Describes one routing rule of another proxy, for one host name and scheme."""
+
+    at: Source  # where the rule was written
     service: str
     name: str
     host: str
@@ -42,16 +44,19 @@ class Rule:
 
     @cached_property
     def effect(self) -> Any:
+        """Returns (service, match, keys) in a form that can be compared between rules."""
         return self.service, self.match, to_plain_values(node_of(self.keys, self.at.node.place))
 
     @cached_property
     def heirs(self) -> Any:
+        """Returns `host_pattern` as a compiled regular expression."""
         return compiled(f"(?i){self.host_pattern}")
 
     @property
     def only_upgrades(self) -> bool:
-        to = None if "redirects" in self.keys else self.effect[2].get("redirect")
-        return isinstance(to, dict) and {"port": 443, **to, "status": 0} == {
+        """Returns whether the rule does nothing but redirect to HTTPS."""
+        redirect = None if "redirects" in self.keys else self.effect[2].get("redirect")
+        return isinstance(redirect, dict) and {"port": 443, **redirect, "status": 0} == {
             "scheme": "https",
             "port": 443,
             "status": 0,
@@ -60,10 +65,10 @@ class Rule:
 
 def collect_rules(rules: Iterator[Rule]) -> list[Rule]:
     """Collects the rules into a list. Raises Refused if there are more than RULES_MAX."""
-    found = list(itertools.islice(rules, RULES_MAX + 1))
-    if len(found) > RULES_MAX:
-        raise found[-1].at.refusal(f"leads to more than {RULES_MAX} rules, counted for each host name and scheme")
-    return found
+    collected = list(itertools.islice(rules, RULES_MAX + 1))
+    if len(collected) > RULES_MAX:
+        raise collected[-1].at.refusal(f"leads to more than {RULES_MAX} rules, counted for each host name and scheme")
+    return collected
 
 
 def placed_rules(rules: Sequence[Rule]) -> list[Rule]:
@@ -71,21 +76,21 @@ def placed_rules(rules: Sequence[Rule]) -> list[Rule]:
     ranked = sorted(rules, key=lambda rule: rule.rank)
     ranked = [replace(rule, rank=(index,)) for index, rule in enumerate(ranked)]
     hosts = dict.fromkeys(rule.host for rule in ranked)
-    placed = collect_rules(rule for host in hosts for rule in _of_host(host, ranked))
+    placed = collect_rules(rule for host in hosts for rule in _place_on_host(host, ranked))
     return sorted(placed, key=lambda rule: rule.rank)
 
 
 def routes_of(placed: Sequence[Rule]) -> dict[str, list[Node]]:
     """Returns the routes by service, combining consecutive rules that differ only in their host name."""
     routes: dict[str, dict[str, Node]] = {}
-    for _, alike in itertools.groupby(placed, lambda rule: (rule.name, rule.effect, rule.host == ANY_HOST)):
-        first, *others = alike
-        own = routes.setdefault(first.service, {})
+    for _, group in itertools.groupby(placed, lambda rule: (rule.name, rule.effect, rule.host == ANY_HOST)):
+        first, *others = group
+        service_routes = routes.setdefault(first.service, {})
         stem = route_name(first.name)
         names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
-        name = next(candidate for candidate in names if candidate not in own)
-        own[name] = _route(first, name, [rule.host for rule in (first, *others) if rule.host != ANY_HOST])
-    return {service: list(own.values()) for service, own in routes.items()}
+        name = next(candidate for candidate in names if candidate not in service_routes)
+        service_routes[name] = _route(first, name, [rule.host for rule in (first, *others) if rule.host != ANY_HOST])
+    return {service: list(service_routes.values()) for service, service_routes in routes.items()}
 
 
 def route_name(name: str) -> str:
@@ -99,22 +104,22 @@ def _route(rule: Rule, name: str, hosts: list[str]) -> Node:
     return node_of({"name": name, "hosts": hosts, **keys, **rule.keys}, rule.at.node.place)
 
 
-def _of_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
-    covering = set(names_covering(host))
-    rules = [rule for rule in ranked if rule.host in covering and not rule.not_for & covering]
+def _place_on_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
+    covering_hosts = set(names_covering(host))
+    rules = [rule for rule in ranked if rule.host in covering_hosts and not rule.not_for & covering_hosts]
     rules = [rule for rule in rules if rule.inherited or rule.host == host]
     rules = [rule for rule in rules if rule.host == host or _is_inherited(rule, host)]
     schemes = ([rule for rule in rules if bool(rule.tls) == tls] for tls in (False, True))
-    http, https = (_rules_for_host(host, _without_exclusions(scheme_rules)) for scheme_rules in schemes)
-    both = [rule.effect for rule in http] == [rule.effect for rule in https]
-    if both or (https and all(rule.only_upgrades for rule in http)):
+    http, https = (_reachable_rules(host, _without_exclusions(scheme_rules)) for scheme_rules in schemes)
+    same_for_both_schemes = [rule.effect for rule in http] == [rule.effect for rule in https]
+    if same_for_both_schemes or (https and all(rule.only_upgrades for rule in http)):
         http = []
     # A redirect to HTTPS would loop if it also applied to HTTPS.
     split_schemes = bool(http and https) or any(rule.only_upgrades for rule in http)
-    own_tls = next((rule.tls for rule in rules if rule.tls and rule.host == host), None)
+    host_tls = next((rule.tls for rule in rules if rule.tls and rule.host == host), None)
     for rule in (*http, *https):
-        tls = rule.tls if rule.host == host else own_tls or rule.tls
-        keys: Keys = {"tls": tls, "allow_http": both or (split_schemes and not rule.tls)}
+        tls = rule.tls if rule.host == host else host_tls or rule.tls
+        keys: Keys = {"tls": tls, "allow_http": same_for_both_schemes or (split_schemes and not rule.tls)}
         if split_schemes:
             keys["headers"] = {**rule.match.headers, "x-forwarded-proto": "https" if rule.tls else "http"}
         yield replace(rule, host=host, keys=rule.keys | keys)
@@ -126,29 +131,29 @@ def _is_inherited(rule: Rule, host: str) -> bool:
 
 def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:
     """Emulates excluded paths, which routes lack, by inserting the rules that would handle them first."""
-    later: list[Rule] = []  # in reverse order
+    later_rules: list[Rule] = []  # in reverse order
     for rule in reversed(rules):
         paths = [
             *rule.excluded,
             *(prefix_siblings(route.path) for route in rule.excluded if route.path[-1:] not in ("", "/")),
         ]
-        front = [
+        substitutes = [
             substitute
             for path in paths
             if _may_overlap(path, rule.match)
-            for substitute in _in_place_of(rule, path, later)
+            for substitute in _substitutes_for(rule, path, later_rules)
         ]
-        later += [rule, *reversed(front)]
-        if len(later) > RULES_MAX:
-            collect_rules(iter(later))
-    return later[::-1]
+        later_rules += [rule, *reversed(substitutes)]
+        if len(later_rules) > RULES_MAX:
+            collect_rules(iter(later_rules))
+    return later_rules[::-1]
 
 
-def _in_place_of(rule: Rule, path: Route, later: Sequence[Rule]) -> Iterator[Rule]:
+def _substitutes_for(rule: Rule, path: Route, later_rules: Sequence[Rule]) -> Iterator[Rule]:
     refusal = "uses ! for a path that Fairway cannot tell apart from {}; write both as routes"
     if not _includes(rule.match, path):
         raise rule.at.refusal(refusal.format("the rest of the rule"))
-    for other in reversed(later):
+    for other in reversed(later_rules):
         if _includes(path, other.match):
             yield other
         elif _includes(other.match, path) and "rewrite" not in other.keys:
@@ -160,21 +165,21 @@ def _in_place_of(rule: Rule, path: Route, later: Sequence[Rule]) -> Iterator[Rul
     yield replace(rule, match=path, keys={"respond": 404}, fallback=True)
 
 
-def _rules_for_host(host: str, rules: Sequence[Rule]) -> list[Rule]:
-    kept: list[tuple[Any, Rule]] = []
+def _reachable_rules(host: str, rules: Sequence[Rule]) -> list[Rule]:
+    reachable: list[tuple[Any, Rule]] = []
     for rule in _without_widening(rules):
-        if hiding := next((earlier for _, earlier in kept if _includes(earlier.match, rule.match)), None):
-            if rule.host == host and hiding.at is not rule.at and not rule.fallback:
-                rule.at.warn(f"has no effect for {host} where {hiding.name} takes the same requests first")
+        if shadowing_rule := next((earlier for _, earlier in reachable if _includes(earlier.match, rule.match)), None):
+            if rule.host == host and shadowing_rule.at is not rule.at and not rule.fallback:
+                rule.at.warn(f"has no effect for {host} where {shadowing_rule.name} takes the same requests first")
             continue
         order = (precedence(rule.match), rule.service)
-        for other_order, other in kept:
+        for other_order, other in reachable:
             if order < other_order and other.at is not rule.at and _may_overlap(other.match, rule.match):
                 raise rule.at.refusal(
                     f"must come after {other.name} for {host}, but Fairway would try it first; write both as routes"
                 )
-        kept.append((order, rule))
-    return [rule for _, rule in kept]
+        reachable.append((order, rule))
+    return [rule for _, rule in reachable]
 
 
 def _without_widening(rules: Sequence[Rule]) -> Iterator[Rule]:
@@ -184,16 +189,16 @@ def _without_widening(rules: Sequence[Rule]) -> Iterator[Rule]:
     """
     for index, rule in enumerate(rules):
         if len(path := rule.match.path) > 1 and path.endswith("/"):
-            bare = Route(
+            without_slash = Route(
                 exact_path=path[:-1], methods=rule.match.methods, headers=rule.match.headers, query=rule.match.query
             )
-            guarded = (later for later in rules[index + 1 :] if later.keys.keys() & {"auth", "allow_from"})
-            if any(_may_overlap(later.match, bare) for later in guarded):
-                yield replace(rule, match=bare, keys={"redirect": {"path": path, "status": 307}})
+            restricting_rules = (later for later in rules[index + 1 :] if later.keys.keys() & {"auth", "allow_from"})
+            if any(_may_overlap(later.match, without_slash) for later in restricting_rules):
+                yield replace(rule, match=without_slash, keys={"redirect": {"path": path, "status": 307}})
         yield rule
 
 
-def _start(match: Route) -> str:
+def _path_prefix(match: Route) -> str:
     """Returns the prefix shared by all matching paths, once a slash is appended to them."""
     if not match.path_pattern:
         return f"{match.exact_path or match.path.rstrip('/')}/"
@@ -203,11 +208,11 @@ def _start(match: Route) -> str:
 
 def _includes(wide: Route, narrow: Route) -> bool:
     if wide.exact_path or wide.path_pattern:
-        paths = (wide.exact_path, wide.path_pattern) == (narrow.exact_path, narrow.path_pattern)
+        includes_paths = (wide.exact_path, wide.path_pattern) == (narrow.exact_path, narrow.path_pattern)
     else:
-        paths = _start(narrow).startswith(_start(wide))
+        includes_paths = _path_prefix(narrow).startswith(_path_prefix(wide))
     return (
-        paths
+        includes_paths
         and (not wide.methods or set() < set(narrow.methods) <= set(wide.methods))
         and all(narrow.headers.get(name) == value for name, value in wide.headers.items())
         and all(narrow.query.get(name) == value for name, value in wide.query.items())
@@ -219,14 +224,16 @@ def prefix_siblings(prefix: str) -> Route:
     return Route(path_pattern=re.escape(prefix).replace(r"\-", "-") + "[^/].*")
 
 
-def _may_overlap(one: Route, other: Route) -> bool:
-    short, long = sorted((one, other), key=lambda route: len(_start(route)))
-    start = _start(short)
+def _may_overlap(first: Route, second: Route) -> bool:
+    short, long = sorted((first, second), key=lambda route: len(_path_prefix(route)))
+    start = _path_prefix(short)
     return (
-        _start(long).startswith(start)
-        and not (short.exact_path and len(_start(long)) > len(start))
-        and not (short.path_pattern == prefix_siblings(start).path_pattern and _start(long).startswith(f"{start}/"))
-        and not (one.methods and other.methods and set(one.methods).isdisjoint(other.methods))
-        and all(other.headers.get(name, value) == value for name, value in one.headers.items())
-        and all(other.query.get(name, value) == value for name, value in one.query.items())
+        _path_prefix(long).startswith(start)
+        and not (short.exact_path and len(_path_prefix(long)) > len(start))
+        and not (
+            short.path_pattern == prefix_siblings(start).path_pattern and _path_prefix(long).startswith(f"{start}/")
+        )
+        and not (first.methods and second.methods and set(first.methods).isdisjoint(second.methods))
+        and all(second.headers.get(name, value) == value for name, value in first.headers.items())
+        and all(second.query.get(name, value) == value for name, value in first.query.items())
     )

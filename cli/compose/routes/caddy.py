@@ -14,7 +14,7 @@ from spec.http.service import ANY_HOST
 
 _ADDRESS = re.compile(r"(?:(https?)://)?([a-z0-9*._-]*)(?::(80|443))?")
 _UPSTREAM = re.compile(r"(?:(/\S*|\*) +)?(?:\{\{ *upstreams(?: +http)?(?: +(\d+))? *\}\}|(?:http://)?([\w-]+):(\d+))")
-_LOCAL = (".localhost", ".local", ".internal", ".home.arpa")
+_LOCAL_SUFFIXES = (".localhost", ".local", ".internal", ".home.arpa")
 _STATUSES = {None: 302, "temporary": 302, "permanent": 301}
 
 
@@ -28,31 +28,32 @@ class Caddy:
             }
             for service, service_labels in labels.items()
         }
-        self._shared: dict[tuple[str, bool], Keys] = {}
+        self._site_keys_by_host: dict[tuple[str, bool], Keys] = {}
 
     def rules(self, service: str, options: Source, http: Keys) -> Iterator[Rule]:
         for name, site in self._sites.pop(service).items():
             with site.strictly():
                 addresses = _addresses(site, options)
-                shared = _of_site(site)
+                site_keys = _site_keys(site)
                 for host, tls in addresses:
-                    if self._shared.setdefault((host, bool(tls)), shared) != shared:
+                    if self._site_keys_by_host.setdefault((host, bool(tls)), site_keys) != site_keys:
                         raise site.at.refusal(f"needs the same header and encode labels as the other sites of {host}")
                 handlers = list(_handlers(site, http))
                 if not handlers and not site.left and not site.at.findings.refused:
                     raise site.at.refusal("needs reverse_proxy or redir")
-                for at, step, match, keys in handlers:
+                for source, step, match, keys in handlers:
                     for host, tls in addresses:
                         rank = (step, *precedence(match))
-                        yield Rule(at, service, name, host, match, shared | keys, rank, tls, inherited=False)
+                        yield Rule(source, service, name, host, match, site_keys | keys, rank, tls, inherited=False)
 
     def warn_of_the_rest(self) -> None:
+        """Reports the sites of services that do not set `from_labels`."""
         for service, sites in self._sites.items():
             for site in sites.values():
                 label = site.take("")
-                named = {found[2] for word in _tokens(label) if (found := _ADDRESS.match(word))}
+                site_hosts = {match[2] for word in _tokens(label) if (match := _ADDRESS.match(word))}
                 # This site may hold the imported site's access restrictions.
-                if named & {host for host, _ in self._shared}:
+                if site_hosts & {host for host, _ in self._site_keys_by_host}:
                     label.refusal(f"is part of an imported site; set x-fairway.http.from_labels of {service} too")
                 else:
                     label.warn(f"has no effect: {service} lacks x-fairway.http.from_labels")
@@ -69,15 +70,15 @@ def _addresses(site: Labels, options: Source) -> list[tuple[str, Node | None]]:
         raise internal.refusal("must be internal; from_labels.tls chooses another issuer or a secret")
     if not _tokens(label):
         raise label.refusal("needs the address of a site; global options have no equivalent")
-    found: list[tuple[str, Node | None]] = []
+    addresses: list[tuple[str, Node | None]] = []
     for address in _tokens(label):
-        parts = _ADDRESS.fullmatch(address)
-        if not parts or (parts[1], parts[3]) in (("http", "443"), ("https", "80")):
+        match = _ADDRESS.fullmatch(address)
+        if not match or (match[1], match[3]) in (("http", "443"), ("https", "80")):
             raise label.refusal(f"has {address}, which is not a host name for HTTP on port 80 or HTTPS on port 443")
-        issuer = CLUSTER_ISSUER if internal or f".{parts[2]}".endswith(_LOCAL) else LETS_ENCRYPT
+        issuer = CLUSTER_ISSUER if internal or f".{match[2]}".endswith(_LOCAL_SUFFIXES) else LETS_ENCRYPT
         tls = options["tls"].whole() or Node(issuer, label.node.place)
-        found.append((parts[2] or ANY_HOST, None if parts[1] == "http" or parts[3] == "80" else tls))
-    return found
+        addresses.append((match[2] or ANY_HOST, None if match[1] == "http" or match[3] == "80" else tls))
+    return addresses
 
 
 def _directives(labels: Labels, name: str) -> list[Labels]:
@@ -86,14 +87,14 @@ def _directives(labels: Labels, name: str) -> list[Labels]:
     return [labels.below(key) for key in keys if re.fullmatch(rf"(\d+_)?{name}(_\d+)?", key)]
 
 
-def _of_site(site: Labels) -> Keys:
+def _site_keys(site: Labels) -> Keys:
     encode = site.take("encode")
     if set(_tokens(encode)) - {"gzip", "zstd"}:
         encode.refusal("must be gzip, zstd or both")
-    return {"compress": bool(encode), "response_headers": _changes(site, "header")}
+    return {"compress": bool(encode), "response_headers": _header_changes(site, "header")}
 
 
-def _changes(labels: Labels, directive: str) -> Keys | None:
+def _header_changes(labels: Labels, directive: str) -> Keys | None:
     changes: Keys = {}
     for block in _directives(labels, directive):
         for key, label in block.left.items():
@@ -122,8 +123,8 @@ def _handlers(site: Labels, http: Keys) -> Iterator[tuple[Source, int, Route, Ke
                 proxies = list(_proxies(block, http))
                 if not block.left and [inner for _, inner, _ in proxies] != [Route()]:
                     raise block.at.refusal("needs one reverse_proxy, without a path of its own")
-                yield from ((at, 1, match, keys | strip) for at, _, keys in proxies)
-    yield from ((at, 2, match, keys) for at, match, keys in _proxies(site, http))
+                yield from ((source, 1, match, keys | strip) for source, _, keys in proxies)
+    yield from ((source, 2, match, keys) for source, match, keys in _proxies(site, http))
 
 
 def _proxies(labels: Labels, http: Keys) -> Iterator[tuple[Source, Route, Keys]]:
@@ -132,7 +133,7 @@ def _proxies(labels: Labels, http: Keys) -> Iterator[tuple[Source, Route, Keys]]
             label = block.take("")
             if not (parts := _UPSTREAM.fullmatch(label.text("").strip())):
                 raise label.refusal("must be [PATH] {{upstreams PORT}} or [PATH] SERVICE:PORT")
-            keys: Keys = {"request_headers": _changes(block, "header_up")}
+            keys: Keys = {"request_headers": _header_changes(block, "header_up")}
             if parts[3]:
                 keys["backends"] = [{"service": parts[3], "port": parts[4]}]
             else:
@@ -141,15 +142,15 @@ def _proxies(labels: Labels, http: Keys) -> Iterator[tuple[Source, Route, Keys]]
             yield label, _match(parts[1] or "", label), keys
 
 
-def _match(path: str, at: Source) -> Route:
+def _match(path: str, source: Source) -> Route:
     if path in ("", "*", "/*"):
         return Route()
     if not re.fullmatch(r"/[^*\s]*\*?", path):
-        raise at.refusal(f"uses the matcher {path}, which {NO_EQUIVALENT}")
+        raise source.refusal(f"uses the matcher {path}, which {NO_EQUIVALENT}")
     if not path.endswith("*"):
         return Route(exact_path=path)
     if not path.endswith("/*"):
-        at.warn(f"takes {path[:-1]} and the paths below it, but no longer such as {path[:-1]}x")
+        source.warn(f"takes {path[:-1]} and the paths below it, but no longer such as {path[:-1]}x")
     return Route(path=path[:-1])
 
 

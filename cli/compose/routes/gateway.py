@@ -47,12 +47,18 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
             gateways[key] = [_listener(listener, key[0], tls) for listener in document["spec"]["listeners"].elements()]
     if len(gateways) < len(objects["Gateway"]):
         return []
-    rules = collect_rules(_of_routes(objects["HTTPRoute"], gateways, service, tls))
-    taken = {rule.host for rule in rules}
+    rules = collect_rules(_rules_of_routes(objects["HTTPRoute"], gateways, service, tls))
+    routed_hosts = {rule.host for rule in rules}
     # A listener without routes still hides its host name from wildcard routes.
-    empty = {host: rule for rule in rules for host in sorted(rule.not_for - taken) if rule.host in names_covering(host)}
+    unrouted_hosts = {
+        host: rule
+        for rule in rules
+        for host in sorted(rule.not_for - routed_hosts)
+        if rule.host in names_covering(host)
+    }
     return rules + [
-        Rule(rule.at, service, "none", host, Route(), {"respond": 404}, (2,), rule.tls) for host, rule in empty.items()
+        Rule(rule.at, service, "none", host, Route(), {"respond": 404}, (2,), rule.tls)
+        for host, rule in unrouted_hosts.items()
     ]
 
 
@@ -69,27 +75,27 @@ def _identity(document: Source) -> tuple[str, str]:
     return metadata["namespace"].text("default"), metadata["name"].text()
 
 
-def _listener(given: Source, namespace: str, tls: Node | None) -> Listener:
-    if given["protocol"].word("HTTP", "HTTPS") == "HTTP":
+def _listener(source: Source, namespace: str, tls: Node | None) -> Listener:
+    if source["protocol"].word("HTTP", "HTTPS") == "HTTP":
         tls = None
     else:
-        given["tls"]["mode"].word("Terminate")
-        secrets = given["tls"]["certificateRefs"]
+        source["tls"]["mode"].word("Terminate")
+        secrets = source["tls"]["certificateRefs"]
         names = [local_name(element, "Secret", namespace) for element in secrets.elements()]
         if tls is None and len(names) != 1:
             raise secrets.refusal("must name one secret")
         tls = tls or node_of({"certificate": names[0]}, secrets.node.place)
-    allowed = given["allowedRoutes"]
+    allowed = source["allowedRoutes"]
     for kind in allowed["kinds"].elements():
         kind["kind"].word("HTTPRoute")
         kind["group"].word(GROUP)
-    admits = namespace if allowed["namespaces"]["from"].word("Same", "All") == "Same" else ""
-    listener = Listener(given["name"].text(), given["hostname"].text(ANY_HOST).lower(), tls, admits)
-    given["port"].word(listener.port)
+    allowed_namespace = namespace if allowed["namespaces"]["from"].word("Same", "All") == "Same" else ""
+    listener = Listener(source["name"].text(), source["hostname"].text(ANY_HOST).lower(), tls, allowed_namespace)
+    source["port"].word(listener.port)
     return listener
 
 
-def _of_routes(
+def _rules_of_routes(
     routes: Mapping[tuple[str, str], Source], gateways: Gateways, service: str, tls: Node | None
 ) -> Iterator[Rule]:
     for (namespace, name), route in routes.items():
@@ -97,15 +103,21 @@ def _of_routes(
             if namespace != next(iter(routes))[0]:
                 raise route["metadata"].refusal("has another namespace than the first route; use an app for each")
             spec = route["spec"]
-            age = route["metadata"]["creationTimestamp"].text("~")  # without one, the newest
-            places = list(_attachments(spec, namespace, gateways, tls))
+            age = route["metadata"]["creationTimestamp"].text("~")  # "~" sorts last, as the newest
+            attachments = list(_attachments(spec, namespace, gateways, tls))
             for rule in spec["rules"].elements() or [spec.empty()]:
                 with rule.strictly():
                     keys = keys_of(rule, namespace)
                     label = f"{name}-{rule['name'].text('')}".rstrip("-")
                     for match in map(match_of, rule["matches"].elements() or [rule.empty()]):
-                        for asked, host, listener, others in places:
-                            rank = ("*" in asked, -len(asked) * ("*" in asked), *precedence(match), age, name)
+                        for route_host, host, listener, excluded_hosts in attachments:
+                            rank = (
+                                "*" in route_host,
+                                -len(route_host) * ("*" in route_host),
+                                *precedence(match),
+                                age,
+                                name,
+                            )
                             yield Rule(
                                 rule,
                                 service,
@@ -115,16 +127,23 @@ def _of_routes(
                                 _add_redirect_scheme(listener, keys),
                                 rank,
                                 listener.tls,
-                                others,
+                                excluded_hosts,
                             )
 
 
 def _add_redirect_scheme(listener: Listener, keys: Keys) -> Keys:
     """Adds the scheme to a redirect to the listener's port, since the default port is only omitted with a scheme."""
-    to = keys.get("redirect")
-    if to is None or to.get("scheme") or not to.get("port") or to.get("port").text != listener.port:
+    redirect = keys.get("redirect")
+    if (
+        redirect is None
+        or redirect.get("scheme")
+        or not redirect.get("port")
+        or redirect.get("port").text != listener.port
+    ):
         return keys
-    return keys | {"redirect": to.with_entries({"scheme": Node("https" if listener.tls else "http", to.place)})}
+    return keys | {
+        "redirect": redirect.with_entries({"scheme": Node("https" if listener.tls else "http", redirect.place)})
+    }
 
 
 def _attachments(
@@ -135,20 +154,22 @@ def _attachments(
     The excluded names belong to other listeners on the same port.
     """
     names = [name.text().lower() for name in spec["hostnames"].elements()] or [ANY_HOST]
-    served = set()
+    served_names = set()
     for parent in spec["parentRefs"].elements() or [spec["parentRefs"].empty()]:
-        chosen, listeners = _parent(parent, namespace, gateways, tls)
-        for listener in chosen:
-            wider = names_covering(listener.host)
-            others = frozenset(other.host for other in listeners if other.port == listener.port).difference(wider)
+        selected_listeners, listeners = _parent(parent, namespace, gateways, tls)
+        for listener in selected_listeners:
+            covering_hosts = names_covering(listener.host)
+            excluded_hosts = frozenset(other.host for other in listeners if other.port == listener.port).difference(
+                covering_hosts
+            )
             for name in names:
-                host = listener.host if name in wider else name
-                if listener.host in names_covering(host) and others.isdisjoint(names_covering(host)):
-                    served.add(name)
-                    yield name, host, listener, others
-    if not served:
+                host = listener.host if name in covering_hosts else name
+                if listener.host in names_covering(host) and excluded_hosts.isdisjoint(names_covering(host)):
+                    served_names.add(name)
+                    yield name, host, listener, excluded_hosts
+    if not served_names:
         raise spec["hostnames"].refusal("has no host name that its listeners serve")
-    for name in sorted(set(names) - served):
+    for name in sorted(set(names) - served_names):
         spec["hostnames"].warn(f"has {name}, which none of its listeners serves")
 
 
@@ -167,9 +188,9 @@ def _parent(
         return [Listener("", ANY_HOST, tls)], []
     if key not in gateways:
         raise parent.refusal(f"needs the Gateway {'/'.join(key)} in this file" if parent else "is missing")
-    named = [listener for listener in gateways[key] if section in ("", listener.name) and port in ("", listener.port)]
-    if not named:
+    matches = [listener for listener in gateways[key] if section in ("", listener.name) and port in ("", listener.port)]
+    if not matches:
         raise parent.refusal(f"names no listener of the Gateway {key[1]}")
-    if not (chosen := [listener for listener in named if listener.namespace in ("", namespace)]):
+    if not (allowed_listeners := [listener for listener in matches if listener.namespace in ("", namespace)]):
         raise parent.refusal(f"names no listener that admits routes of the namespace {namespace}")
-    return chosen, gateways[key]
+    return allowed_listeners, gateways[key]

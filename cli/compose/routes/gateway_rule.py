@@ -14,20 +14,20 @@ _NUMBER = Integer(0, (1 << 31) - 1)
 _ALL_METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"]
 
 
-def match_of(given: Source) -> Route:
-    match = Route(methods=[given["method"].text()] if given["method"] else [])
-    if not (path := given["path"]["value"].text("/")):
-        raise given["path"]["value"].refusal("is empty")
-    setattr(match, _PATHS[given["path"]["type"].word(*_PATHS)], path)
-    for condition in (*given["headers"].elements(), *given["queryParams"].elements()):
+def match_of(source: Source) -> Route:
+    match = Route(methods=[source["method"].text()] if source["method"] else [])
+    if not (path := source["path"]["value"].text("/")):
+        raise source["path"]["value"].refusal("is empty")
+    setattr(match, _PATHS[source["path"]["type"].word(*_PATHS)], path)
+    for condition in (*source["headers"].elements(), *source["queryParams"].elements()):
         condition["type"].word("Exact")
-    match.headers.update(_pairs(given["headers"], str.lower))
-    match.query.update(_pairs(given["queryParams"], str))
+    match.headers.update(_pairs(source["headers"], str.lower))
+    match.query.update(_pairs(source["queryParams"], str))
     return match
 
 
 def keys_of(rule: Source, namespace: str) -> Keys:
-    keys = _filters(rule, namespace, *_FILTERS, "RequestMirror") | _times(rule)
+    keys = _filters(rule, namespace, *_FILTERS, "RequestMirror") | _timeouts_and_retries(rule)
     backends = [
         _service(backend, namespace)
         | {"weight": backend["weight"].parsed(_NUMBER, "1")}
@@ -53,20 +53,20 @@ def _service(reference: Source, namespace: str) -> Keys:
     return {"service": local_name(reference, "Service", namespace), "port": reference["port"].whole()}
 
 
-def _pairs(given: Source, spelling: Callable[[str], str]) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for entry in given.elements():
-        if (name := spelling(entry["name"].text())) in found:
+def _pairs(source: Source, normalize: Callable[[str], str]) -> dict[str, str]:
+    pairs: dict[str, str] = {}
+    for entry in source.elements():
+        if (name := normalize(entry["name"].text())) in pairs:
             entry.warn(f"has no effect: the first entry for {name} counts")
-        found.setdefault(name, entry["value"].text())
-    return found
+        pairs.setdefault(name, entry["value"].text())
+    return pairs
 
 
-def _filters(owner: Source, namespace: str, *known: str) -> Keys:
+def _filters(owner: Source, namespace: str, *allowed_types: str) -> Keys:
     keys: Keys = {}
     for entry in owner["filters"].elements():
         entry["type"].text()
-        if (kind := entry["type"].word(*known)) == "RequestMirror":
+        if (kind := entry["type"].word(*allowed_types)) == "RequestMirror":
             keys.setdefault("mirrors", []).extend(_mirrors(entry["requestMirror"], namespace))
             continue
         field, key, translate = _FILTERS[kind]
@@ -76,63 +76,66 @@ def _filters(owner: Source, namespace: str, *known: str) -> Keys:
     return keys
 
 
-def _mirrors(given: Source, namespace: str) -> list[Keys]:
-    service = _service(given["backendRef"], namespace)
-    fraction = given["fraction"]
-    percent = given["percent"].parsed(Integer(0, 100), "100")
-    if fraction and given["percent"]:
+def _mirrors(source: Source, namespace: str) -> list[Keys]:
+    service = _service(source["backendRef"], namespace)
+    fraction = source["fraction"]
+    percent = source["percent"].parsed(Integer(0, 100), "100")
+    if fraction and source["percent"]:
         raise fraction.refusal("cannot be combined with percent")
     if fraction:
-        whole = fraction["denominator"].parsed(Integer(1, 1 << 31), "100")
-        percent = 100 * fraction["numerator"].parsed(Integer(0, whole)) / whole
+        denominator = fraction["denominator"].parsed(Integer(1, 1 << 31), "100")
+        percent = 100 * fraction["numerator"].parsed(Integer(0, denominator)) / denominator
     return [service | {"share": f"{max(percent, 0.0001):.4f}%"}] if percent else []
 
 
-def _changes(given: Source) -> Keys:
-    return {"remove": given["remove"].whole(), **{verb: _pairs(given[verb], str.lower) for verb in ("set", "add")}}
+def _header_changes(source: Source) -> Keys:
+    return {"remove": source["remove"].whole(), **{verb: _pairs(source[verb], str.lower) for verb in ("set", "add")}}
 
 
-def _url(given: Source) -> Keys:
-    keys: Keys = {"host": given["hostname"].whole()}
-    if path := given["path"]:
+def _url(source: Source) -> Keys:
+    keys: Keys = {"host": source["hostname"].whole()}
+    if path := source["path"]:
         full = path["type"].word("ReplaceFullPath", "ReplacePrefixMatch") == "ReplaceFullPath"
         keys["path" if full else "prefix"] = path["replaceFullPath" if full else "replacePrefixMatch"].text() or "/"
     return keys
 
 
-def _redirect(given: Source) -> Keys:
-    return _url(given) | {
-        "status": given["statusCode"].whole(),
-        **{key: given[key].whole() for key in ("scheme", "port")},
+def _redirect(source: Source) -> Keys:
+    return _url(source) | {
+        "status": source["statusCode"].whole(),
+        **{key: source[key].whole() for key in ("scheme", "port")},
     }
 
 
-def _cors(given: Source) -> Keys:
-    methods = [method.text() for method in given["allowMethods"].elements()]
+def _cors(source: Source) -> Keys:
+    methods = [method.text() for method in source["allowMethods"].elements()]
     return {
-        "origins": given["allowOrigins"].whole(),
+        "origins": source["allowOrigins"].whole(),
         "methods": _ALL_METHODS if "*" in methods else methods,
-        "headers": given["allowHeaders"].whole(),
-        "expose": given["exposeHeaders"].whole(),
-        "credentials": given["allowCredentials"].whole(),
-        "max_age": f"{given['maxAge'].parsed(_NUMBER, '5')}s",
+        "headers": source["allowHeaders"].whole(),
+        "expose": source["exposeHeaders"].whole(),
+        "credentials": source["allowCredentials"].whole(),
+        "max_age": f"{source['maxAge'].parsed(_NUMBER, '5')}s",
     }
 
 
-def _times(rule: Source) -> Keys:
-    whole_ms, try_ms = (rule["timeouts"][key].parsed(Duration(), "0") for key in ("request", "backendRequest"))
-    if 0 < whole_ms < try_ms:
+def _timeouts_and_retries(rule: Source) -> Keys:
+    total_ms, try_ms = (rule["timeouts"][key].parsed(Duration(), "0") for key in ("request", "backendRequest"))
+    if 0 < total_ms < try_ms:
         raise rule["timeouts"]["backendRequest"].refusal("is longer than request")
-    whole, one_try = (f"{limit_ms}ms" if limit_ms else None for limit_ms in (whole_ms, try_ms))
+    total_timeout, try_timeout = (f"{limit_ms}ms" if limit_ms else None for limit_ms in (total_ms, try_ms))
     if not (retry := rule["retry"]):
-        return {"timeout": one_try or whole}
+        return {"timeout": try_timeout or total_timeout}
     names = {"attempts": "attempts", "statuses": "codes", "back_off": "backoff"}
-    return {"timeout": whole, "retries": {"timeout": one_try, **{key: retry[names[key]].whole() for key in names}}}
+    return {
+        "timeout": total_timeout,
+        "retries": {"timeout": try_timeout, **{key: retry[names[key]].whole() for key in names}},
+    }
 
 
 _FILTERS: dict[str, tuple[str, str, Callable[[Source], Keys]]] = {
-    "RequestHeaderModifier": ("requestHeaderModifier", "request_headers", _changes),
-    "ResponseHeaderModifier": ("responseHeaderModifier", "response_headers", _changes),
+    "RequestHeaderModifier": ("requestHeaderModifier", "request_headers", _header_changes),
+    "ResponseHeaderModifier": ("responseHeaderModifier", "response_headers", _header_changes),
     "RequestRedirect": ("requestRedirect", "redirect", _redirect),
     "URLRewrite": ("urlRewrite", "rewrite", _url),
     "CORS": ("cors", "cors", _cors),

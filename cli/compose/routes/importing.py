@@ -22,17 +22,17 @@ from spec import encodings
 
 FILE_BYTES_MAX = 1 << 20
 LABELS_MAX = 2_000  # proxy labels per service
-_GATEWAY = "an HTTPRoute"
+_GATEWAY = "an HTTPRoute"  # the name of this input format, as used in messages
 _ROUTER = re.compile(r"caddy(?:_\d+)?$|traefik\.(?:(?:http|tcp|udp)\.routers\.|(?:[\w-]+\.)?frontend\.rule$)")
-_ENDS = {"port", "backends", "redirect", "respond"}
+_DESTINATION_KEYS = {"port", "backends", "redirect", "respond"}
 _KEYS = ("from_labels", "from_gateway")
 
 
-def with_routes(read: Model) -> Model:
+def with_routes(model: Model) -> Model:
     """Returns the model with the imported routes. Raises ComposeRefused with everything that cannot be translated."""
-    top = Source(read.tree, (), read.findings)["services"]
-    services = {name: top[name] for name in top.node.value}
-    asking = {
+    services_source = Source(model.tree, (), model.findings)["services"]
+    services = {name: services_source[name] for name in services_source.node.value}
+    importing_services = {
         name: service["x-fairway"]["http"]
         for name, service in services.items()
         if any(service.node.at("x-fairway", "http", key) for key in _KEYS)
@@ -40,39 +40,46 @@ def with_routes(read: Model) -> Model:
     for name, service in services.items():
         if not service.node.at("x-fairway", "http", "from_labels"):
             _warn_of_unread(name, service)
-    if not asking:
-        return replace(read, warnings=list(dict.fromkeys([*read.warnings, *read.findings.warnings])))
-    changed: dict[str, Node] = {}
+    if not importing_services:
+        return replace(model, warnings=list(dict.fromkeys([*model.warnings, *model.findings.warnings])))
+    changed_services: dict[str, Node] = {}
     secrets: dict[str, Node] = {}
     with contextlib.suppress(Refused):
-        implied: dict[str, Keys] = {name: {} for name in asking}
-        options = {name: http["from_labels"] for name, http in asking.items()}
+        implied: dict[str, Keys] = {name: {} for name in importing_services}
+        options = {name: http["from_labels"] for name, http in importing_services.items()}
         options = {name: option for name, option in options.items() if option.node.is_mapping or option.flag()}
         labels = {name: _labels(service) for name, service in services.items()} if options else {}
         traefik = Traefik(labels)
-        given = _of_labels(traefik, Caddy(labels), options, implied), _of_gateways(asking, Path(read.folder))
-        rules = collect_rules(_rules(itertools.chain(*given)))
+        rule_streams = (
+            _label_rules(traefik, Caddy(labels), options, implied),
+            _rules_from_gateways(importing_services, Path(model.folder)),
+        )
+        rules = collect_rules(_with_single_format(itertools.chain(*rule_streams)))
         placed = placed_rules(rules)
         warn_of_plain_http(placed, {rule.at for rule in rules if rule.rank[0] != _GATEWAY})
         routes = routes_of(placed)
         secrets = traefik.secrets
-        portless = {rule.service for rule in rules if rule.rank[0] == Traefik.__name__ and not rule.keys.keys() & _ENDS}
-        for name in asking:
-            if name in portless:
+        services_without_port = {
+            rule.service
+            for rule in rules
+            if rule.rank[0] == Traefik.__name__ and not rule.keys.keys() & _DESTINATION_KEYS
+        }
+        for name in importing_services:
+            if name in services_without_port:
                 implied[name].setdefault("port", _only_port(services[name]))
-            changed[name] = _with_routes(
+            changed_services[name] = _with_routes(
                 services[name], implied[name], [*routes.get(name, ()), *traefik.tcp.get(name, ())]
             )
-    for name in secrets.keys() & read.tree.entries("secrets").keys():
-        read.findings.refuse(secrets[name].place, ("secrets", name), "is defined by the file and by a middleware")
-    read.findings.raise_any()
-    tree = read.tree.with_entries({"services": top.node.with_entries(changed)})
+    for name in secrets.keys() & model.tree.entries("secrets").keys():
+        model.findings.refuse(secrets[name].place, ("secrets", name), "is defined by the file and by a middleware")
+    model.findings.raise_any()
+    tree = model.tree.with_entries({"services": services_source.node.with_entries(changed_services)})
     if secrets:  # keep their content out of the tree, as for secrets that come from variables
-        defined = {name: node_of({"environment": name}, secret.place) for name, secret in secrets.items()}
-        tree = tree.with_entries({"secrets": Node(tree.entries("secrets") | defined, tree.place)})
-    values = dict(read.values)
+        definitions = {name: node_of({"environment": name}, secret.place) for name, secret in secrets.items()}
+        tree = tree.with_entries({"secrets": Node(tree.entries("secrets") | definitions, tree.place)})
+    values = dict(model.values)
     values.update((("secrets", name), secret.value) for name, secret in secrets.items())
-    return replace(read, tree=tree, values=values, warnings=read.findings.warnings)
+    return replace(model, tree=tree, values=values, warnings=model.findings.warnings)
 
 
 def _warn_of_unread(name: str, service: Source) -> None:
@@ -89,10 +96,10 @@ def _owners(service: Source) -> list[Source]:
 
 def _only_port(service: Source) -> Node | None:
     """Returns the service's port if it exposes exactly one. Traefik uses that port when no label names one."""
-    listed = [
+    entries = [
         entry for key in ("expose", "ports") if (node := service.node.get(key)) and node.is_list for entry in node.value
     ]
-    ports = {str((entry.get("target") or entry).value).removesuffix("/tcp"): entry for entry in listed}
+    ports = {str((entry.get("target") or entry).value).removesuffix("/tcp"): entry for entry in entries}
     return next(
         (Node(port, entry.place) for port, entry in ports.items() if len(ports) == 1 and port.isdecimal()), None
     )
@@ -111,58 +118,58 @@ def _with_routes(service: Source, implied: Keys, routes: list[Node]) -> Node:
     return service.node.with_entries({"x-fairway": extension})
 
 
-def _rules(given: Iterable[tuple[str, Rule]]) -> Iterator[Rule]:
+def _with_single_format(rules: Iterable[tuple[str, Rule]]) -> Iterator[Rule]:
     """Yields the rules, allowing one input format per host name, since priorities of formats are not comparable."""
-    kinds: dict[str, str] = {}
-    for kind, rule in given:
-        if kinds.setdefault(rule.host, kind) != kind:
-            raise rule.at.refusal(f"is for {rule.host}, which has routes from {kinds[rule.host]} too")
+    format_by_host: dict[str, str] = {}
+    for kind, rule in rules:
+        if format_by_host.setdefault(rule.host, kind) != kind:
+            raise rule.at.refusal(f"is for {rule.host}, which has routes from {format_by_host[rule.host]} too")
         yield replace(rule, rank=(kind, *rule.rank))
 
 
-def _of_labels(
+def _label_rules(
     traefik: Traefik, caddy: Caddy, options: Mapping[str, Source], implied: Mapping[str, Keys]
 ) -> Iterator[tuple[str, Rule]]:
     readers = (traefik, caddy)
-    for name, given in options.items():
-        own = given if given.node.is_mapping else given.empty()
-        with own.strictly():
+    for name, option in options.items():
+        settings = option if option.node.is_mapping else option.empty()
+        with settings.strictly():
             for key in ("tls", "middlewares", "entrypoints", "backend_tls"):
-                own[key].whole()
-            found = [
+                settings[key].whole()
+            rules = [
                 (type(reader).__name__, rule)
                 for reader in readers
-                for rule in collect_rules(reader.rules(name, own, implied[name]))
+                for rule in collect_rules(reader.rules(name, settings, implied[name]))
             ]
-            if not found and not traefik.tcp.get(name) and not given.findings.refused:
-                given.refusal("needs traefik.http.routers or caddy labels on this service")
-            yield from found
+            if not rules and not traefik.tcp.get(name) and not option.findings.refused:
+                option.refusal("needs traefik.http.routers or caddy labels on this service")
+            yield from rules
     for reader in readers:
         reader.warn_of_the_rest()
 
 
-def _of_gateways(asking: Mapping[str, Source], folder: Path) -> Iterator[tuple[str, Rule]]:
-    for name, http in asking.items():
-        if given := http["from_gateway"]:
-            with given.strictly():
-                file, tls = (given["file"], given["tls"].whole()) if given.node.is_mapping else (given, None)
+def _rules_from_gateways(importing_services: Mapping[str, Source], folder: Path) -> Iterator[tuple[str, Rule]]:
+    for name, http in importing_services.items():
+        if option := http["from_gateway"]:
+            with option.strictly():
+                file, tls = (option["file"], option["tls"].whole()) if option.node.is_mapping else (option, None)
                 rules = gateway_rules(_documents(file, folder), name, tls)
-                if not rules and not given.findings.refused:
+                if not rules and not option.findings.refused:
                     file.refusal("names a file without an HTTPRoute")
                 yield from ((_GATEWAY, rule) for rule in rules)
 
 
 def _labels(service: Source) -> Labels:
-    found: dict[str, Source] = {}
+    labels: dict[str, Source] = {}
     for owner in _owners(service):
         for key in owner.node.entries("labels"):
             if key.lower().startswith(("traefik.", "caddy")):
                 label = owner["labels"][key]
-                if found.setdefault(key.lower(), label).text("") != label.text(""):
+                if labels.setdefault(key.lower(), label).text("") != label.text(""):
                     label.refusal("differs from another label of this name")
-    if len(found) > LABELS_MAX:
-        raise service.refusal(f"has {len(found)} labels for proxies; the limit is {LABELS_MAX}")
-    return Labels(found, service)
+    if len(labels) > LABELS_MAX:
+        raise service.refusal(f"has {len(labels)} labels for proxies; the limit is {LABELS_MAX}")
+    return Labels(labels, service)
 
 
 def _documents(file: Source, folder: Path) -> list[Source]:
@@ -170,15 +177,15 @@ def _documents(file: Source, folder: Path) -> list[Source]:
     if not file.findings.may_read(str(folder / name), file.node.place, file.path):
         raise Refused
     try:
-        with (folder / name).open("rb") as opened:
-            documents = yaml_tree.documents(encodings.decoded(opened.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX), name)
+        with (folder / name).open("rb") as stream:
+            documents = yaml_tree.documents(encodings.decoded(stream.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX), name)
     except (encodings.NotText, yaml_tree.YamlRefused) as error:
         place = Place(name, error.line) if isinstance(error, encodings.NotText) else error.place
         file.findings.refuse(place, (), str(error))
         raise Refused from None
     except (OSError, ValueError) as error:
         raise file.refusal(f"{name} cannot be read: {getattr(error, 'strerror', error)}") from None
-    found: list[Source] = []
+    objects: list[Source] = []
     for root in filter(None, (Source(document.root, (), file.findings) for document in documents)):
-        found += root["items"].elements() if root["kind"].text() == "List" else [root]
-    return found
+        objects += root["items"].elements() if root["kind"].text() == "List" else [root]
+    return objects

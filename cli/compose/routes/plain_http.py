@@ -1,4 +1,7 @@
-"""Warns where labels lead to plain HTTP: the old proxy often had TLS, or a redirect to it, on a whole entry point."""
+"""Warns about imported labels that result in plain HTTP.
+
+The old proxy often enabled TLS, or a redirect to it, for a whole entry point, which the labels do not show.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +16,21 @@ from spec.http.service import ANY_HOST
 
 def warn_of_plain_http(placed: Sequence[Rule], labels: Collection[Source]) -> None:
     """Warns about rules that are served over plain HTTP. Only rules that come from `labels` are checked."""
-    secured = {rule.host for rule in placed if rule.tls}
-    found: dict[tuple[Source, bool], dict[str, None]] = {}
+    https_hosts = {rule.host for rule in placed if rule.tls}
+    plain_hosts: dict[tuple[Source, bool], dict[str, None]] = {}
     for rule in placed:
         if rule.at not in labels or (rule.tls and not rule.keys["allow_http"]):
             continue
-        if not _serves_nothing(rule) or rule.host not in {*secured, ANY_HOST}:
+        if not _serves_nothing(rule) or rule.host not in {*https_hosts, ANY_HOST}:
             name = "any host name" if rule.host == ANY_HOST else rule.host
-            found.setdefault((rule.at, rule.host in secured), {})[name] = None
-    for (at, has_https), hosts in found.items():
+            plain_hosts.setdefault((rule.at, rule.host in https_hosts), {})[name] = None
+    for (source, has_https), hosts in plain_hosts.items():
         if has_https:
-            at.warn(f"is served over plain HTTP too, for {', '.join(hosts)}; without a rule for HTTP, that redirects")
+            source.warn(
+                f"is served over plain HTTP too, for {', '.join(hosts)}; without a rule for HTTP, that redirects"
+            )
         else:
-            at.warn(
+            source.warn(
                 f"is served over plain HTTP, without HTTPS, for {', '.join(hosts)}; "
                 "for HTTPS, set x-fairway.http.from_labels.tls and use no entry point for HTTP"
             )

@@ -12,7 +12,7 @@ from cli.compose.tree import Node, Path, Place
 from spec.kinds import Flag, Kind, one_of, text_of
 
 NO_EQUIVALENT = "has no equivalent in Fairway's routes"
-ITEMS_MAX = 64  # the longest lists of the Gateway API
+ITEMS_MAX = 64  # the length of the longest lists that the Gateway API allows
 
 
 class Refused(Exception):
@@ -26,8 +26,8 @@ class Source:
         self.node = node
         self.path = path
         self.findings = findings
-        self._asked: dict[str | int, Source] = {}
-        self._whole = False
+        self._read_children: dict[str | int, Source] = {}
+        self._is_fully_read = False
 
     def __bool__(self) -> bool:
         return self.node.value is not None
@@ -38,7 +38,7 @@ class Source:
         return self._child(key, self.node.get(key) or Node(None, self.node.place))
 
     def _child(self, step: str | int, node: Node) -> Source:
-        return self._asked.setdefault(step, Source(node, (*self.path, step), self.findings))
+        return self._read_children.setdefault(step, Source(node, (*self.path, step), self.findings))
 
     def elements(self) -> list[Source]:
         if self and (not self.node.is_list or len(self.node.value) > ITEMS_MAX):
@@ -68,15 +68,15 @@ class Source:
     def flag(self, default: str = "false") -> bool:
         return bool(self.parsed(Flag(), default))
 
-    def word(self, *known: str) -> str:
-        """Returns the value, which must be one of `known`. The first is the default."""
-        if (found := self.text(known[0])) not in known:
-            raise self.refusal(f"is {found}; Fairway takes {one_of([word or repr(word) for word in known])}")
-        return found
+    def word(self, *choices: str) -> str:
+        """Returns the value, which must be one of `choices`. The first is the default."""
+        if (value := self.text(choices[0])) not in choices:
+            raise self.refusal(f"is {value}; Fairway takes {one_of([word or repr(word) for word in choices])}")
+        return value
 
     def whole(self) -> Node | None:
         """Returns the node and marks all its content as read, leaving validation to `spec/`."""
-        self._whole = True
+        self._is_fully_read = True
         return self.node if self else None
 
     def warn(self, message: str) -> None:
@@ -93,32 +93,34 @@ class Source:
         with contextlib.suppress(Refused):
             yield
             self._refuse_unread()
-        self._whole = True
+        self._is_fully_read = True
 
     def _refuse_unread(self) -> None:
-        if self._whole:
+        if self._is_fully_read:
             return
-        for child in self._asked.values():
+        for child in self._read_children.values():
             child._refuse_unread()
         if self.node.is_mapping:
-            for key in self.node.value.keys() - self._asked.keys():
+            for key in self.node.value.keys() - self._read_children.keys():
                 self[key].refusal(NO_EQUIVALENT)
 
 
 class Labels:
     """Holds unread labels, keyed by their lower-case names without the common prefix."""
 
-    def __init__(self, found: dict[str, Source], at: Source) -> None:
-        self.left = found
-        self.at = next(iter(found.values()), at)
+    def __init__(self, labels: dict[str, Source], at: Source) -> None:
+        self.left = labels  # the labels that have not been read yet
+        self.at = next(iter(labels.values()), at)  # where errors about the whole group are reported
 
     def take(self, name: str) -> Source:
+        """Removes and returns a label. The result is falsy if there is none."""
         return self.left.pop(name, self.at.empty())
 
     def need(self, name: str) -> Source:
-        if not (found := self.take(name)).text("").strip():
-            raise found.refusal(f"needs a value for {name}")
-        return found
+        """Removes and returns a label. Raises Refused if it is missing or blank."""
+        if not (label := self.take(name)).text("").strip():
+            raise label.refusal(f"needs a value for {name}")
+        return label
 
     def below(self, name: str) -> Labels:
         """Removes and returns the labels under `name`. The label `name` itself gets the key ""."""
@@ -128,10 +130,10 @@ class Labels:
     def pass_over(self, reasons: Mapping[str, str]) -> bool:
         """Discards the labels at or under each pattern with a warning, and returns whether there were any."""
         count = len(self.left)
-        for pattern, why in reasons.items():
+        for pattern, reason in reasons.items():
             if keys := [key for key in self.left if re.match(rf"(?:{pattern})(?:\.|$)", key)]:
                 first, *_ = [self.left.pop(key) for key in keys]
-                first.warn(f"has no effect{', nor have the labels like it' if keys[1:] else ''}: {why}")
+                first.warn(f"has no effect{', nor have the labels like it' if keys[1:] else ''}: {reason}")
         return len(self.left) < count
 
     def groups(self) -> dict[str, Labels]:

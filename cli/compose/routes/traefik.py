@@ -18,8 +18,8 @@ from cli.compose.tree import Node, to_plain_values
 from spec.http.routes import MATCHING, OF_FORWARDING
 from spec.kinds import Integer
 
-MIDDLEWARES_MAX = 32  # of a router, with those in chains
-_GUARDS = {"auth", "allow_from", "rate_limit", "max_body_size", "respond"}
+MIDDLEWARES_MAX = 32  # per router, including those in chains
+_RESTRICTING_KEYS = {"auth", "allow_from", "rate_limit", "max_body_size", "respond"}
 _WITHOUT_EFFECT = {
     r"(docker|swarm)\.network": "the proxy reaches tasks on every network",
     r"(docker|swarm)\.lbswarm": "the proxy balances between the tasks itself",
@@ -33,8 +33,10 @@ class Traefik:
     """Translates a whole app's labels, because a router may use any service's middlewares and load balancers."""
 
     def __init__(self, labels: Mapping[str, Labels]) -> None:
-        self._labels = {name: own.below("traefik") for name, own in labels.items()}
-        self._middlewares = {name: own.below("http.middlewares").groups() for name, own in self._labels.items()}
+        self._labels = {name: service_labels.below("traefik") for name, service_labels in labels.items()}
+        self._middlewares = {
+            name: service_labels.below("http.middlewares").groups() for name, service_labels in self._labels.items()
+        }
         self._balancers = _plain_balancers(self._labels)
         self._used: set[str] = set()
         self.tcp: dict[str, list[Node]] = {}  # routes by service
@@ -47,7 +49,7 @@ class Traefik:
             if not (enable := labels.take("enable")).flag("true"):
                 raise enable.refusal("is false; remove it or from_labels")
             balancers = labels.below("http.services").groups()
-            own = {name: balancer(service, group, options, http) for name, group in balancers.items()}
+            local_balancers = {name: balancer(service, group, options, http) for name, group in balancers.items()}
             routers = labels.below("http.routers").groups()
             self.tcp[service] = list(tcp_routes(labels.below("tcp"), options))
             if udp := labels.below("udp").left:
@@ -56,185 +58,197 @@ class Traefik:
                 labels.pass_over(_WITHOUT_EFFECT)
             for name, router in routers.items():
                 with router.strictly():
-                    yield from self._router(service, name, router, options, balancer_keys(router, own, self._balancers))
+                    yield from self._router(
+                        service, name, router, options, balancer_keys(router, local_balancers, self._balancers)
+                    )
 
     def warn_of_the_rest(self) -> None:
         for middlewares in self._middlewares.values():
             for name in sorted(middlewares.keys() - self._used):
                 middlewares[name].at.warn("has no effect: no imported router uses this middleware")
 
-    def _router(self, service: str, name: str, router: Labels, options: Source, to: Keys) -> Iterator[Rule]:
-        at = router.need("rule")
+    def _router(self, service: str, name: str, router: Labels, options: Source, backend_keys: Keys) -> Iterator[Rule]:
+        source = router.need("rule")
         middlewares = router.take("middlewares")
-        rank = (-(router.take("priority").parsed(Integer(-(1 << 63), 1 << 63), "0") or len(at.text())),)
+        rank = (-(router.take("priority").parsed(Integer(-(1 << 63), 1 << 63), "0") or len(source.text())),)
         router.take("rulesyntax").text("")  # both syntax versions are supported
         router.pass_over({"observability": "routes have metrics, and a log where access_log is set"})
         try:
-            matches = matches_of(at.text())
+            matches = matches_of(source.text())
         except ValueError as error:
-            raise at.refusal(str(error)) from None
+            raise source.refusal(str(error)) from None
         for tls in schemes(router, options):
             for match in matches:
                 chain = self._chain(middlewares, options, Context(match.route, tls is not None, self.secrets))
-                keys = _keys(middlewares, chain, to)
-                yield from _rules(Rule(at, service, name, match.host, match.route, keys, rank, tls), match)
+                keys = _merge_chain(middlewares, chain, backend_keys)
+                yield from _with_sibling_paths(
+                    Rule(source, service, name, match.host, match.route, keys, rank, tls), match
+                )
 
     def _chain(self, names: Source, options: Source, context: Context) -> list[tuple[Source, Keys]]:
-        found: list[tuple[Source, Keys]] = []
+        chain: list[tuple[Source, Keys]] = []
         pending = deque(split_list(names))
         for _ in range(MIDDLEWARES_MAX + 1):
             if not pending:
-                return found
+                return chain
             name = local(pending.popleft())
             self._used.add(name)
-            if own := next((key for key in options.node.entries("middlewares") if local(key) == name), None):
-                found.append(_replacement(options["middlewares"][own]))
+            if override_name := next((key for key in options.node.entries("middlewares") if local(key) == name), None):
+                chain.append(_replacement(options["middlewares"][override_name]))
                 continue
             for kind, labels in self._definition(name, names, context.secure).groups().items():
                 with labels.strictly():
                     if kind == "chain":
                         pending.extendleft(reversed(split_list(labels.need("middlewares"))))
                     else:
-                        found.append((labels.at, keys_of(name, kind, labels, context)))
+                        chain.append((labels.at, keys_of(name, kind, labels, context)))
         raise names.refusal(f"leads to more than {MIDDLEWARES_MAX} middlewares, or to a chain that contains itself")
 
-    def _definition(self, name: str, at: Source, secure: bool) -> Labels:
-        found = [defined[name] for defined in self._middlewares.values() if name in defined]
-        if not found and not secure and _TO_HTTPS.match(name):  # a wrong guess lets no request in
-            at.warn(f"names {name}, which no label of the app defines; it is taken as a redirect to HTTPS")
-            return Labels({"redirectscheme.scheme": Source(Node("https", at.node.place), at.path, at.findings)}, at)
-        if not found:
-            raise at.refusal(f"names {name}, which no label of the app defines; define it in from_labels.middlewares")
+    def _definition(self, name: str, source: Source, secure: bool) -> Labels:
+        definitions = [middlewares[name] for middlewares in self._middlewares.values() if name in middlewares]
         if (
-            len({frozenset((key, value.text("")) for key, value in definition.left.items()) for definition in found})
-            > 1
-        ):
-            raise at.refusal(f"names {name}, which several services define in different ways")
-        return Labels(dict(found[0].left), at)
+            not definitions and not secure and _TO_HTTPS.match(name)
+        ):  # safe to guess: a redirect lets no request through
+            source.warn(f"names {name}, which no label of the app defines; it is taken as a redirect to HTTPS")
+            return Labels(
+                {"redirectscheme.scheme": Source(Node("https", source.node.place), source.path, source.findings)},
+                source,
+            )
+        if not definitions:
+            raise source.refusal(
+                f"names {name}, which no label of the app defines; define it in from_labels.middlewares"
+            )
+        variants = {
+            frozenset((key, value.text("")) for key, value in definition.left.items()) for definition in definitions
+        }
+        if len(variants) > 1:
+            raise source.refusal(f"names {name}, which several services define in different ways")
+        return Labels(dict(definitions[0].left), source)
 
 
 def _plain_balancers(labels: Mapping[str, Labels]) -> dict[str, Keys]:
     """Returns the load balancers that are defined by a single service, with only a port."""
-    parts: dict[str, list[tuple[str, str, Source]]] = {}
+    labels_by_balancer: dict[str, list[tuple[str, str, Source]]] = {}
     for service, service_labels in labels.items():
         for key, label in service_labels.left.items():
-            if found := re.fullmatch(r"http\.services\.([^.]+)\.(.*)", key):
-                parts.setdefault(found[1], []).append((service, found[2], label))
+            if match := re.fullmatch(r"http\.services\.([^.]+)\.(.*)", key):
+                labels_by_balancer.setdefault(match[1], []).append((service, match[2], label))
     return {
         name: {"backends": [{"service": service, "port": label.node}]}
-        for name, ((service, key, label), *others) in parts.items()
+        for name, ((service, key, label), *others) in labels_by_balancer.items()
         if key == "loadbalancer.server.port" and not others
     }
 
 
-def _rules(rule: Rule, match: Match) -> Iterator[Rule]:
-    rule, path = replace(rule, excluded=match.excluded, host_pattern=match.host_pattern), rule.match.path
+def _with_sibling_paths(rule: Rule, match: Match) -> Iterator[Rule]:
+    path = rule.match.path
+    rule = replace(rule, excluded=match.excluded, host_pattern=match.host_pattern)
     if match.host_pattern:
         rule.at.warn(f"takes all of {match.host} that has no router of its own, not only {match.host_pattern}")
     yield rule
     if path[-1:] in ("", "/"):
         return
-    if not rule.keys.keys() & _GUARDS:
+    if not rule.keys.keys() & _RESTRICTING_KEYS:
         rule.at.warn(f"takes {path} and the paths below it, but no longer such as {path}x")
         return
-    rest = prefix_siblings(path)  # these paths must not fall through to a router without the restriction
-    rest.MergeFrom(rule.match)
-    rest.ClearField("path")
-    yield replace(rule, match=rest, keys={"respond": 404} if "rewrite" in rule.keys else rule.keys)
+    siblings = prefix_siblings(path)  # these paths must not fall through to a router without the restriction
+    siblings.MergeFrom(rule.match)
+    siblings.ClearField("path")
+    yield replace(rule, match=siblings, keys={"respond": 404} if "rewrite" in rule.keys else rule.keys)
 
 
-def _keys(names: Source, chain: list[tuple[Source, Keys]], to: Keys) -> Keys:
+def _merge_chain(names: Source, chain: list[tuple[Source, Keys]], backend_keys: Keys) -> Keys:
     keys: Keys = {}
-    for at, more in [*chain, (names, to)]:
-        if "auth" in more:
-            keys = _without_clearing(keys, node_of(more["auth"], at.node.place))
-        _check_order(names, keys, more)
-        for key, value in more.items():
+    for source, new_keys in [*chain, (names, backend_keys)]:
+        if "auth" in new_keys:
+            keys = _keep_auth_headers(keys, node_of(new_keys["auth"], source.node.place))
+        _check_order(names, keys, new_keys)
+        for key, value in new_keys.items():
             if value is not None:
-                node = node_of(value, at.node.place)
+                node = node_of(value, source.node.place)
                 keys[key] = _merge_values(keys[key], node, key, names) if keys.get(key) else node
         if keys.keys() & {"redirect", "respond"}:
             return {key: value for key, value in keys.items() if key not in OF_FORWARDING}
     return keys
 
 
-def _without_clearing(keys: Keys, auth: Node) -> Keys:
+def _keep_auth_headers(keys: Keys, auth: Node) -> Keys:
     """Drops the route's removal of headers that the authentication service sets.
 
     The proxy already strips those from client requests, and the route would remove them after authentication has set
     them.
     """
-    passed = auth.at("external", "headers")
+    auth_headers = auth.at("external", "headers")
     changes = keys.get("request_headers")
     removed = changes.get("remove") if changes else None
-    if not (changes and passed and passed.is_list and removed and removed.is_list):
+    if not (changes and auth_headers and auth_headers.is_list and removed and removed.is_list):
         return keys
-    patterns = {str(header.value).lower() for header in passed.value} - {"authorization"}
-    left = [
+    patterns = {str(header.value).lower() for header in auth_headers.value} - {"authorization"}
+    still_removed = [
         header
         for header in removed.value
         if not any(fnmatchcase(str(header.value).lower(), pattern) for pattern in patterns)
     ]
-    return keys | {"request_headers": changes.with_entries({"remove": Node(left, removed.place)})}
+    return keys | {"request_headers": changes.with_entries({"remove": Node(still_removed, removed.place)})}
 
 
-def _check_order(names: Source, before: Keys, keys: Keys) -> None:
+def _check_order(names: Source, earlier_keys: Keys, keys: Keys) -> None:
     """Checks the middleware order against the proxy's fixed order: redirects, authentication, request changes."""
     if "auth" in keys and not node_of(keys["auth"], names.node.place).get("basic"):
-        changes = to_plain_values(before["request_headers"]) if "request_headers" in before else {}
+        changes = to_plain_values(earlier_keys["request_headers"]) if "request_headers" in earlier_keys else {}
         harmless = isinstance(changes, dict) and {"set": {}, "remove": []} | changes in (
             {"set": sent, "remove": []} for sent in ({}, {"x-forwarded-proto": "https"})
         )
-        if "rewrite" in before or not harmless:
+        if "rewrite" in earlier_keys or not harmless:
             raise names.refusal("must list authentication before middlewares that change the request")
-    if keys.get("redirects") and "rewrite" in before:
+    if keys.get("redirects") and "rewrite" in earlier_keys:
         raise names.refusal("must list redirectregex before middlewares that change the path")
-    if keys.get("redirects") and "auth" in before:
+    if keys.get("redirects") and "auth" in earlier_keys:
         names.warn("has redirectregex after authentication; Fairway redirects first")
 
 
-def _replacement(given: Source) -> tuple[Source, Keys]:
-    if not given.node.is_mapping:
-        raise given.refusal("must be a mapping with keys of a route")
-    for key in given.node.value.keys() & {*MATCHING, "name", "tls", "allow_http"}:
-        given[key].refusal("belongs to the router, not to a middleware")
-    return given, given.node.value
+def _replacement(source: Source) -> tuple[Source, Keys]:
+    if not source.node.is_mapping:
+        raise source.refusal("must be a mapping with keys of a route")
+    for key in source.node.value.keys() & {*MATCHING, "name", "tls", "allow_http"}:
+        source[key].refusal("belongs to the router, not to a middleware")
+    return source, source.node.value
 
 
-def _merge_values(old: Node, new: Node, key: str, at: Source) -> Node:
-    one = to_plain_values(old)
-    other = to_plain_values(new)
-    if key == "compress" and one == other:
+def _merge_values(old: Node, new: Node, key: str, source: Source) -> Node:
+    old_value = to_plain_values(old)
+    new_value = to_plain_values(new)
+    if key == "compress" and old_value == new_value:
         return old
     if key == "redirects" and old.is_list and new.is_list:
         return Node([*old.value, *new.value], old.place)
     if old.is_mapping and new.is_mapping:
         if (
             key == "rewrite"
-            and (one.keys() == {"host"}) != (other.keys() == {"host"})
-            and not one.keys() & other.keys()
+            and (old_value.keys() == {"host"}) != (new_value.keys() == {"host"})
+            and not old_value.keys() & new_value.keys()
         ):
             return old.with_entries(new.value)
         # Responses pass through middlewares in reverse.
-        first, last = (one, other) if key == "request_headers" else (other, one)
+        first, last = (old_value, new_value) if key == "request_headers" else (new_value, old_value)
         if key.endswith("_headers") and (changes := _combine_header_changes(first, last)):
             return node_of(changes, new.place)
-    raise at.refusal(f"has several middlewares that set {key}; make one of them")
+    raise source.refusal(f"has several middlewares that set {key}; make one of them")
 
 
 def _combine_header_changes(first: Keys, last: Keys) -> Keys | None:
     """Combines two successive sets of header changes into one. Returns None if that is not possible."""
     shapes = {"set": dict, "add": dict, "remove": list}
-    if not all(type(part) is shapes.get(verb) for verb, part in (*first.items(), *last.items())):
+    if not all(type(headers) is shapes.get(verb) for verb, headers in (*first.items(), *last.items())):
         return None
-    earlier = {str(name).lower() for part in first.values() for name in part}
-    if any(name.lower() in earlier for name in last.get("add", ())):
+    earlier_names = {str(name).lower() for headers in first.values() for name in headers}
+    if any(name.lower() in earlier_names for name in last.get("add", ())):
         return None
-    later = {str(name).lower() for part in last.values() for name in part}
-    kept = {
-        verb: {name: value for name, value in first.get(verb, {}).items() if name.lower() not in later}
+    later_names = {str(name).lower() for headers in last.values() for name in headers}
+    combined = {
+        verb: {name: value for name, value in first.get(verb, {}).items() if name.lower() not in later_names}
         | last.get(verb, {})
         for verb in ("set", "add")
     }
-    removed = [name for name in first.get("remove", ()) if str(name).lower() not in later]
-    return {**kept, "remove": removed + last.get("remove", [])}
+    removed = [name for name in first.get("remove", ()) if str(name).lower() not in later_names]
+    return {**combined, "remove": removed + last.get("remove", [])}

@@ -69,7 +69,7 @@ class Context:
     secure: bool
     secrets: dict[str, Node]
     rewrite: Keys | None = None
-    name: str = ""  # of the middleware
+    name: str = ""  # the middleware being translated
 
     def rewritten(self, key: str, path: str) -> Keys:
         """Records a path rewrite. It replaces any earlier rewrite, whose effect `path` already includes."""
@@ -93,9 +93,9 @@ def keys_of(name: str, kind: str, options: Labels, context: Context) -> Keys:
 
 def _redirect_scheme(options: Labels, context: Context) -> Keys:
     port = options.take("port")
-    to = {"scheme": options.need("scheme").word("https"), "port": port.parsed(PORT) if port else None}
+    redirect = {"scheme": options.need("scheme").word("https"), "port": port.parsed(PORT) if port else None}
     status = 308 if options.take("permanent").flag() else 307
-    return {} if context.secure else {"redirect": {**to, "status": status}}
+    return {} if context.secure else {"redirect": {**redirect, "status": status}}
 
 
 def _regex_replacement(options: Labels) -> tuple[Source, Keys]:
@@ -153,8 +153,8 @@ def _add_prefix(options: Labels, context: Context) -> Keys:
 
 def _basic_auth(options: Labels, context: Context) -> Keys:
     if file := options.take("usersfile"):
-        own = f"from_labels.middlewares.{context.name}"
-        raise file.refusal(f"needs its users in a secret; write {own}: {{auth: {{basic: SECRET}}}}")
+        override_key = f"from_labels.middlewares.{context.name}"
+        raise file.refusal(f"needs its users in a secret; write {override_key}: {{auth: {{basic: SECRET}}}}")
     users = options.need("users")
     if not all(re.fullmatch(r"[^:]+:(?:\$\$?(?:2[abxy]?|apr1|1)\$|\{SHA\}).+", user) for user in split_list(users)):
         raise users.refusal("must be USER:HASH, as htpasswd prints it; write each $ of a hash as $$")
@@ -168,7 +168,7 @@ def _basic_auth(options: Labels, context: Context) -> Keys:
     return {"auth": {"basic": name}, "request_headers": changes}
 
 
-def _changes(headers: dict[str, str]) -> Keys | None:
+def _header_changes(headers: dict[str, str]) -> Keys | None:
     changes = {"set": {name: value for name, value in headers.items() if value}}
     return {**changes, "remove": [name for name, value in headers.items() if not value]} if headers else None
 
@@ -180,18 +180,18 @@ def _headers(options: Labels, context: Context) -> Keys:
     )
     response.update(pair for key, pair in _SWITCHED_HEADERS.items() if options.take(key).flag())
     response.update((name, value) for key, name in _VALUED_HEADERS.items() if (value := options.take(key).text("")))
-    more = [flag for flag in ("includeSubDomains", "preload") if options.take(f"sts{flag.lower()}").flag()]
+    hsts_flags = [flag for flag in ("includeSubDomains", "preload") if options.take(f"sts{flag.lower()}").flag()]
     options.take("forcestsheader").flag()  # the header is always sent; browsers honour it only over HTTPS
     if seconds := options.take("stsseconds").parsed(_NUMBER, "0"):
-        response["strict-transport-security"] = "; ".join([f"max-age={seconds}", *more])
+        response["strict-transport-security"] = "; ".join([f"max-age={seconds}", *hsts_flags])
     options.take("isdevelopment").word("false")
     host = request.pop("host", "")
     cors: Keys = {key: split_list(options.take(f"accesscontrol{name}")) for key, name in _CORS_LISTS.items()}
-    cors["origins"] += split_list(options.take("accesscontrolalloworigin"))  # until version 2.5
+    cors["origins"] += split_list(options.take("accesscontrolalloworigin"))  # its name until Traefik 2.5
     cors["credentials"] = options.take("accesscontrolallowcredentials").flag()
     if age := options.take("accesscontrolmaxage").parsed(_NUMBER, "0"):
         cors["max_age"] = f"{age}s"
-    changes = {"request_headers": _changes(request), "response_headers": _changes(response)}
+    changes = {"request_headers": _header_changes(request), "response_headers": _header_changes(response)}
     if options.take("addvaryheader").flag():
         changes["response_headers"] = {**(changes["response_headers"] or {}), "add": {"vary": "Origin"}}
     if any(cors.values()) and not cors["origins"]:
@@ -204,8 +204,12 @@ def _ssl_redirect(options: Labels, context: Context) -> Keys:
     """Translates the SSL redirect options of Traefik 2's headers middleware."""
     permanent = options.take("sslredirect").flag()
     temporary = options.take("ssltemporaryredirect").flag()
-    to = {"scheme": "https", "host": options.take("sslhost").text("") or None, "status": 307 if temporary else 301}
-    return {"redirect": to} if (permanent or temporary) and not context.secure else {}
+    redirect = {
+        "scheme": "https",
+        "host": options.take("sslhost").text("") or None,
+        "status": 307 if temporary else 301,
+    }
+    return {"redirect": redirect} if (permanent or temporary) and not context.secure else {}
 
 
 def _allow_list(options: Labels, context: Context) -> Keys:

@@ -15,15 +15,21 @@ CHARACTERS_MAX = 8192
 ALTERNATIVES_MAX = 256
 DEPTH_MAX = 16
 _TOKEN = re.compile(r'`[^`]*`|"[^"\\]*"|\w+|&&|\|\||\S')
-_SINGLE = {"host": "host", "method": "method", "path": "exact_path", "pathprefix": "path", "pathregexp": "path_pattern"}
-_Alternatives = list[list[tuple[str, str, str]]]  # each has conditions: (key, name, value)
+_SIMPLE_MATCHERS = {
+    "host": "host",
+    "method": "method",
+    "path": "exact_path",
+    "pathprefix": "path",
+    "pathregexp": "path_pattern",
+}
+_Alternatives = list[list[tuple[str, str, str]]]  # each alternative is a list of (key, name, value) conditions
 
 
 class Match(NamedTuple):
     host: str
     route: Route
-    excluded: tuple[Route, ...]  # paths after !
-    host_pattern: str  # narrows a wildcard
+    excluded: tuple[Route, ...]  # paths that the rule negates with !
+    host_pattern: str  # a regular expression that narrows a wildcard `host`
 
 
 def matches_of(rule: str) -> list[Match]:
@@ -46,18 +52,18 @@ def _expect(tokens: deque[str], token: str) -> None:
 
 
 def _expression(tokens: deque[str], depth: int) -> _Alternatives:
-    found: _Alternatives = []
+    alternatives: _Alternatives = []
     product: _Alternatives = [[]]
     while True:
         term = _term(tokens, depth)
-        if len(found) + len(product) * len(term) > ALTERNATIVES_MAX:
+        if len(alternatives) + len(product) * len(term) > ALTERNATIVES_MAX:
             raise ValueError(f"has more than {ALTERNATIVES_MAX} alternatives")
         product = [left + right for left in product for right in term]
         if not _skip(tokens, "&&"):
-            found = found + product
+            alternatives = alternatives + product
             product = [[]]
             if not _skip(tokens, "||"):
-                return found
+                return alternatives
 
 
 def _term(tokens: deque[str], depth: int) -> _Alternatives:
@@ -67,9 +73,9 @@ def _term(tokens: deque[str], depth: int) -> _Alternatives:
         return _negated(_term(tokens, depth + 1))
     name = tokens.popleft() if tokens[0].isalpha() else ""
     _expect(tokens, "(")
-    found = _matcher(name, _arguments(tokens)) if name else _expression(tokens, depth + 1)
+    alternatives = _matcher(name, _arguments(tokens)) if name else _expression(tokens, depth + 1)
     _expect(tokens, ")")
-    return found
+    return alternatives
 
 
 def _negated(term: _Alternatives) -> _Alternatives:
@@ -79,18 +85,18 @@ def _negated(term: _Alternatives) -> _Alternatives:
 
 
 def _arguments(tokens: deque[str]) -> list[str]:
-    found: list[str] = []
-    while not found or _skip(tokens, ","):
+    values: list[str] = []
+    while not values or _skip(tokens, ","):
         if tokens[0][0] not in '`"' or len(tokens[0]) < 3:
             raise ValueError(f"is not a rule: expected a value in backticks, found {tokens[0]}")
-        found.append(tokens.popleft()[1:-1])
-    return found
+        values.append(tokens.popleft()[1:-1])
+    return values
 
 
 def _matcher(name: str, values: list[str]) -> _Alternatives:
     kind = name.lower()
-    if kind in _SINGLE:
-        return [[(_SINGLE[kind], "", value)] for value in values]
+    if kind in _SIMPLE_MATCHERS:
+        return [[(_SIMPLE_MATCHERS[kind], "", value)] for value in values]
     if kind == "hostregexp":
         return [[("host", pattern, host)] for value in values for host, pattern in hosts_of(value)]
     if kind in ("header", "headers") and len(values) == 2:
@@ -112,8 +118,8 @@ def _match(conditions: list[tuple[str, str, str]]) -> Match:
         if key == "not"
     )
     conditions = [condition for condition in conditions if condition[0] != "not"]
-    parts = {("path" if "path" in key else key, "" if key == "host" else name) for key, name, _ in conditions}
-    if len(parts) < len(conditions):
+    request_parts = {("path" if "path" in key else key, "" if key == "host" else name) for key, name, _ in conditions}
+    if len(request_parts) < len(conditions):
         raise ValueError("has two conditions on the same part of a request, joined by &&")
     for key, name, value in conditions:
         if key == "host":

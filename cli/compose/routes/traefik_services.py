@@ -22,34 +22,37 @@ _BALANCER_WITHOUT_EFFECT = {
 
 
 def local(name: str) -> str:
+    """Returns a Traefik name in lower case, without its @docker or @swarm suffix."""
     return re.sub("@(docker|swarm)$", "", name.lower())
 
 
-def entry_schemes(points: Source, options: Source) -> set[str]:
+def entry_schemes(entry_points: Source, options: Source) -> set[str]:
     """Returns the entry points' schemes. Raises Refused for an unknown entry point, which may be private."""
-    own = {key.lower(): options["entrypoints"][key] for key in options.node.entries("entrypoints")}
-    found = set()
-    for name in split_list(points):
-        given = own.get(name.lower())
-        if not (scheme := given.word("http", "https") if given else _SCHEMES.get(re.sub("[-_]", "", name.lower()))):
-            raise points.refusal(
+    overrides = {key.lower(): options["entrypoints"][key] for key in options.node.entries("entrypoints")}
+    schemes_in_use = set()
+    for name in split_list(entry_points):
+        override = overrides.get(name.lower())
+        if not (
+            scheme := override.word("http", "https") if override else _SCHEMES.get(re.sub("[-_]", "", name.lower()))
+        ):
+            raise entry_points.refusal(
                 f"names {name}, which may be private, while routes are public on ports 80 and 443; "
                 f"if that is right, set from_labels.entrypoints.{name} to http or https"
             )
-        found.add(scheme)
-    return found
+        schemes_in_use.add(scheme)
+    return schemes_in_use
 
 
 def schemes(router: Labels, options: Source) -> list[Node | None]:
     """Returns one entry per scheme that the router serves: None for HTTP, and the route's `tls` value for HTTPS."""
-    points = entry_schemes(router.take("entrypoints"), options)
+    entry_point_schemes = entry_schemes(router.take("entrypoints"), options)
     resolver = router.take("tls.certresolver")
     tls = options["tls"].whole()
-    secure = {scheme == "https" for scheme in points} or {tls is not None}
+    secure = {scheme == "https" for scheme in entry_point_schemes} or {tls is not None}
     domains = router.pass_over({r"tls\.domains\[\d+\]": "each host name gets a certificate of its own"})
-    if (named := router.take("tls.options")).text("default").partition("@")[0] != "default":
-        raise named.refusal("has no equivalent in Fairway's routes, and may require certificates of clients")
-    if router.take("tls").flag() or resolver or domains or named:
+    if (tls_options := router.take("tls.options")).text("default").partition("@")[0] != "default":
+        raise tls_options.refusal("has no equivalent in Fairway's routes, and may require certificates of clients")
+    if router.take("tls").flag() or resolver or domains or tls_options:
         secure = {True}
     if True in secure and tls is None:
         if not resolver:
@@ -63,22 +66,22 @@ def schemes(router: Labels, options: Source) -> list[Node | None]:
 def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
     """Returns the keys for routes to this load balancer, and adds service-wide settings to `http`."""
     keys: Keys = {}
-    own = labels.below("loadbalancer")
-    with labels.strictly(), own.strictly():
-        if label := own.take("server.port"):
+    settings = labels.below("loadbalancer")
+    with labels.strictly(), settings.strictly():
+        if label := settings.take("server.port"):
             keys["port"] = label.parsed(PORT)
             http.setdefault("port", label.node)
-        if not (label := own.take("passhostheader")).flag("true"):
+        if not (label := settings.take("passhostheader")).flag("true"):
             label.warn(f"is false, so the service gets {service} as the host name, not the address of its task")
             keys["rewrite"] = {"host": service}
-        own.take("strategy").word("wrr")
-        sticky_flags = [own.take("sticky").flag(), own.take("sticky.cookie").flag()]
-        sticky_flags.append(any(key.startswith("sticky.cookie.") for key in own.left))
-        cookie = own.take("sticky.cookie.name").text("sticky" if any(sticky_flags) else "") or None
-        own.pass_over(_BALANCER_WITHOUT_EFFECT)
+        settings.take("strategy").word("wrr")
+        sticky_flags = [settings.take("sticky").flag(), settings.take("sticky.cookie").flag()]
+        sticky_flags.append(any(key.startswith("sticky.cookie.") for key in settings.left))
+        cookie = settings.take("sticky.cookie.name").text("sticky" if any(sticky_flags) else "") or None
+        settings.pass_over(_BALANCER_WITHOUT_EFFECT)
         if http.setdefault("sticky_cookie", cookie) != cookie:
             labels.at.refusal("needs another sticky_cookie than the service's other ports, which all share one")
-        scheme = (label := own.take("server.scheme")).word("http", "h2c", "https")
+        scheme = (label := settings.take("server.scheme")).word("http", "h2c", "https")
         if http.setdefault("protocol", "http" if scheme == "https" else scheme) != scheme:
             keys["protocol"] = scheme
         if scheme == "https":
@@ -90,13 +93,13 @@ def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
     return keys
 
 
-def balancer_keys(router: Labels, own: Mapping[str, Keys], others: Mapping[str, Keys]) -> Keys:
+def balancer_keys(router: Labels, local_balancers: Mapping[str, Keys], app_balancers: Mapping[str, Keys]) -> Keys:
     """Returns the keys of the router's load balancer, defined by its own Compose service or by another."""
     if not (label := router.take("service")):
-        if len(own) > 1:
-            raise router.at.refusal(f"needs a label that names its service: {one_of(list(own))}")
-        return dict(next(iter(own.values()), {}))
-    known = {"noop@internal": {"respond": 404}, **others, **own}
-    if (name := local(label.text())) not in known:
+        if len(local_balancers) > 1:
+            raise router.at.refusal(f"needs a label that names its service: {one_of(list(local_balancers))}")
+        return dict(next(iter(local_balancers.values()), {}))
+    balancers = {"noop@internal": {"respond": 404}, **app_balancers, **local_balancers}
+    if (name := local(label.text())) not in balancers:
         raise label.refusal(f"names {name}, which the labels of this service do not define")
-    return dict(known[name])
+    return dict(balancers[name])

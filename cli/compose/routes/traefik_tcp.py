@@ -12,7 +12,7 @@ from cli.compose.tree import Node
 from spec.http.fields import PORT
 
 _HOST_SNI = r"\s*HostSNI\(\s*`[\w.-]+`(?:\s*,\s*`[\w.-]+`)*\s*\)\s*"
-_PUBLISH = "TCP routes take TLS on port 443 by host name; for other connections, publish a port"
+_PUBLISH_HINT = "TCP routes take TLS on port 443 by host name; for other connections, publish a port"
 
 
 def tcp_routes(labels: Labels, options: Source) -> Iterator[Node]:
@@ -37,7 +37,7 @@ def _service(labels: Labels) -> Keys:
 def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: Mapping[str, Labels]) -> Node:
     rule = router.need("rule")
     if not re.fullmatch(rf"{_HOST_SNI}(?:\|\|{_HOST_SNI})*", rule.text()):
-        raise rule.refusal(f"must be HostSNI with host names: {_PUBLISH}")
+        raise rule.refusal(f"must be HostSNI with host names: {_PUBLISH_HINT}")
     if "respond" in keys:
         raise rule.refusal("needs a service")
     passthrough = router.take("tls.passthrough").flag()
@@ -49,7 +49,7 @@ def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: 
         secure = any(key.startswith("tls") for key in router.left)
         keys["tls"] = schemes(router, options)[-1]
     if not secure or not (passthrough or keys["tls"]):
-        raise rule.refusal(f"needs tls and an entry point for HTTPS: {_PUBLISH}")
+        raise rule.refusal(f"needs tls and an entry point for HTTPS: {_PUBLISH_HINT}")
     if names := router.take("middlewares"):
         keys["allow_from"] = _allowed_sources(names, middlewares)
     keys["tcp"] = {**keys.get("tcp", {}), "tls": "passthrough" if passthrough else "terminate"}
@@ -58,8 +58,8 @@ def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: 
 
 
 def _allowed_sources(names: Source, middlewares: Mapping[str, Labels]) -> list[str]:
-    found = middlewares.get(local(names.text().strip()))
-    known = ({"ipallowlist.sourcerange"}, {"ipwhitelist.sourcerange"})
-    if found is None or found.left.keys() not in known or not split_list(found.at):
+    middleware = middlewares.get(local(names.text().strip()))
+    supported_keys = ({"ipallowlist.sourcerange"}, {"ipwhitelist.sourcerange"})
+    if middleware is None or middleware.left.keys() not in supported_keys or not split_list(middleware.at):
         raise names.refusal("must name one ipallowlist that the labels of this service define")
-    return split_list(found.at)
+    return split_list(middleware.at)
