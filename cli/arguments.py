@@ -18,15 +18,18 @@ from cli.suggestions import close_matches
 
 _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
 # Compose options that may come before the command, with the same meaning as after it.
-_OF_COMPOSE = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
+_COMPOSE_OPTIONS = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
 # These commands read no Compose file, so Compose options only select the app.
-_BY_NAME = frozenset({"cp", "exec", "kill", "logs", "ps", "restart", "run", "scale", "start", "stats", "stop", "top"})
-_WITH_VALUE = {
+_COMMANDS_WITHOUT_FILE = frozenset(
+    {"cp", "exec", "kill", "logs", "ps", "restart", "run", "scale", "start", "stats", "stop", "top"}
+)
+# Maps each global option that may come before the command to its long name. All of them take a value.
+_GLOBAL_OPTIONS = {
     "--context": "--context",
     "--socket": "--socket",
     "-c": "--context",
     "--tenant": "--tenant",
-}  # global options that may come before the command
+}
 
 
 class _Parser(argparse.ArgumentParser):
@@ -40,8 +43,8 @@ class _Parser(argparse.ArgumentParser):
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.choices is not None and value not in action.choices:
             if action.metavar == "COMMAND":
-                near = close_matches(value, action.choices)
-                hint = f"; did you mean {' or '.join(near)}?" if near else ""
+                suggestions = close_matches(value, action.choices)
+                hint = f"; did you mean {' or '.join(suggestions)}?" if suggestions else ""
                 self.error(f"there is no command {value!r}{hint}")
             if action.dest == "output":
                 self.error(f"output is {', '.join(action.choices)}, not {value!r}; for jq and scripts, use -o json")
@@ -53,11 +56,13 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
     Exits with status 2 on a usage error, and with 0 after --help.
     """
-    before, compose_options, words = _split(arguments)
+    global_options, compose_options, words = _split(arguments)
     if compose_options and words[:1] == ["rm"]:  # its own -f would skip the question
         _fail(f"rm takes no {compose_options[0]} before it; type: fairway rm APP/SERVICE")
-    chosen = _chosen_project(compose_options) if compose_options and _BY_NAME.intersection(words[:1]) else None
-    if chosen is None:
+    project_options = (
+        _chosen_project(compose_options) if compose_options and _COMMANDS_WITHOUT_FILE.intersection(words[:1]) else None
+    )
+    if project_options is None:
         words[1:1] = compose_options
     if words == ["help", "all"]:
         print(overview.full_help(), end="", flush=True)
@@ -66,14 +71,14 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         words = foreign_words.translate(words, catalogue.PATHS)
     except foreign_words.Hint as hint:
         _fail(str(hint))
-    parser = build(_FIRST_WORDS.intersection(words), alone=_stands_alone(words))
-    options, unknown = parser.parse_known_args([*before, *words])
+    parser = build(_FIRST_WORDS.intersection(words), alone=_bare_family_command(words))
+    options, unknown = parser.parse_known_args([*global_options, *words])
     if unknown:
-        _refuse(options, unknown)
+        _reject_unknown(options, unknown)
     if not hasattr(options, "run"):
         options.parser.print_help(sys.stderr)
         sys.exit(EXIT_USAGE)
-    options.chosen_project = chosen
+    options.chosen_project = project_options
     return options
 
 
@@ -82,71 +87,70 @@ def _chosen_project(words: Sequence[str]) -> argparse.Namespace:
     for option in COMPOSE:
         parser.add_argument(*option.names, *option.also, **option.settings)
     parser.set_defaults(name=None)
-    if (chosen := parser.parse_args(words)).name == "":
+    if (options := parser.parse_args(words)).name == "":
         _fail("the name of the app is empty")
-    return chosen
+    return options
 
 
 def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
     """Splits the arguments into leading Fairway options, leading Compose options, and the rest."""
-    before: list[str] = []
+    global_options: list[str] = []
     compose_options: list[str] = []
     index = 0
     while index < len(arguments) and arguments[index].startswith("-"):
         name, equals, value = arguments[index].partition("=")
-        if name in _WITH_VALUE:
+        if name in _GLOBAL_OPTIONS:
             if not equals:
                 index += 1
                 if index == len(arguments):
                     _fail(f"{name} needs a value")
                 value = arguments[index]
-            before += [_WITH_VALUE[name], value]
-        elif name in _OF_COMPOSE:
+            global_options += [_GLOBAL_OPTIONS[name], value]
+        elif name in _COMPOSE_OPTIONS:
             compose_options += arguments[index : index + (1 if equals else 2)]
             index += 0 if equals else 1
         elif name in ("-v", "--version"):
-            return before, [], ["version"]
+            return global_options, [], ["version"]
         elif name in ("-h", "--help"):
-            return before, [], ["--help"]
+            return global_options, [], ["--help"]
         else:
             rest = arguments[index + 1 :]
             hint = foreign_words.global_hint(name, rest) or "options follow the command"
             _fail(f"there is no option {name} before a command: {hint}")
         index += 1
     words = [*arguments[index:]]
-    if len(words) > 1 and words[0] == "compose" and words[1].partition("=")[0] in _OF_COMPOSE:
+    if len(words) > 1 and words[0] == "compose" and words[1].partition("=")[0] in _COMPOSE_OPTIONS:
         return _split([*arguments[:index], *words[1:]])
-    return before, compose_options, words
+    return global_options, compose_options, words
 
 
-def _stands_alone(words: Sequence[str]) -> str:
+def _bare_family_command(words: Sequence[str]) -> str:
     """Returns the command if its subcommands are optional and none was given, as in `fairway audit`; otherwise ""."""
     first, second = (*words, "", "")[:2]
     paths = catalogue.PATHS
     return first if first in paths and first in catalogue.FAMILIES and f"{first} {second}" not in paths else ""
 
 
-def _fail(message: str, about: str = "fairway") -> NoReturn:
-    print(f"fairway: {message}\nSee '{about} --help'.", file=sys.stderr)
+def _fail(message: str, command: str = "fairway") -> NoReturn:
+    print(f"fairway: {message}\nSee '{command} --help'.", file=sys.stderr)
     sys.exit(EXIT_USAGE)
 
 
-def _refuse(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
+def _reject_unknown(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
     """Exits with a usage error for an unknown option or a surplus argument."""
     parser: argparse.ArgumentParser = options.parser
     command = parser.prog.removeprefix("fairway ")
-    given = next((word for word in unknown if word.startswith("-") and word != "-"), "")
-    if not given:
+    unknown_option = next((word for word in unknown if word.startswith("-") and word != "-"), "")
+    if not unknown_option:
         hint = "; name a release with --to" * (command == "rollback")
         _fail(f"{command} does not take {' '.join(unknown)!r}{hint}", parser.prog)
-    name = given.partition("=")[0]
+    name = unknown_option.partition("=")[0]
     hint = foreign_words.option_hint(command, name)
     if not hint:
-        known = [entry for entry in catalogue.COMMANDS if entry.path == command]
-        near = _nearest(
-            name, [word for entry in known for option in options_of(entry) for word in _visible_names(option)]
-        )
-        hint = f"did you mean {near}?" if near else ""
+        entries = [entry for entry in catalogue.COMMANDS if entry.path == command]
+        option_names = [word for entry in entries for option in options_of(entry) for word in _visible_names(option)]
+        suggestion = _closest_match(name, option_names)
+        hint = f"did you mean {suggestion}?" if suggestion else ""
     _fail(f"{command} has no option {name}" + (f": {hint}" if hint else ""), parser.prog)
 
 
@@ -154,10 +158,10 @@ def _visible_names(option: Option) -> Sequence[str]:
     return () if option.hidden else [name for name in option.names if name.startswith("--")]
 
 
-def _nearest(name: str, known: Sequence[str]) -> str:
+def _closest_match(name: str, candidates: Sequence[str]) -> str:
     import difflib  # imported late to keep --help fast
 
-    return next(iter(difflib.get_close_matches(name, known, n=1, cutoff=0.7)), "")
+    return next(iter(difflib.get_close_matches(name, candidates, n=1, cutoff=0.7)), "")
 
 
 @functools.cache
@@ -167,12 +171,12 @@ def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
     Other commands are registered by name only, which is much faster. `alone` is a command that has subcommands but was
     typed without one.
     """
-    raw: Any = argparse.RawDescriptionHelpFormatter
+    formatter_class: Any = argparse.RawDescriptionHelpFormatter
     parser = _Parser(prog="fairway", allow_abbrev=False)
     _add_connection(parser, None)
     parser.set_defaults(parser=parser)
-    children = parser.add_subparsers(prog="fairway", metavar="COMMAND", help=argparse.SUPPRESS)
-    families: dict[str, Any] = {"": children}
+    subparsers = parser.add_subparsers(prog="fairway", metavar="COMMAND", help=argparse.SUPPRESS)
+    families: dict[str, Any] = {"": subparsers}
     for command in catalogue.COMMANDS:
         first = command.path.partition(" ")[0]
         if first in words:
@@ -180,9 +184,9 @@ def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
             if stands_alone != (first == alone):
                 continue
             family, _, word = command.path.rpartition(" ")
-            _add_command(_family(families, family), word, command, raw)
-        else:  # never chosen, only suggested
-            children.choices[first] = parser
+            _add_command(_family(families, family), word, command, formatter_class)
+        else:  # not typed, so its name is only needed for "did you mean" suggestions
+            subparsers.choices[first] = parser
     return parser
 
 
@@ -199,20 +203,20 @@ def _family(families: dict[str, Any], family: str) -> Any:
     return families[family]
 
 
-def _add_command(children: Any, word: str, command: Command, raw: Any) -> None:
+def _add_command(subparsers: Any, word: str, command: Command, formatter_class: Any) -> None:
     examples = "\n".join(f"  {line}" for line in command.examples)
-    parser = children.add_parser(
+    parser = subparsers.add_parser(
         word,
         **({} if command.replaced_by else {"help": command.help}),
         description=command.help,
         epilog=f"examples:\n{examples}",
-        formatter_class=raw,
+        formatter_class=formatter_class,
         allow_abbrev=False,
     )
     for option in options_of(command):
-        added = parser.add_argument(*option.names, **option.settings)
+        action = parser.add_argument(*option.names, **option.settings)
         if option.also:
-            hidden = {"dest": added.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
+            hidden = {"dest": action.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
             parser.add_argument(*option.also, **{**option.settings, **hidden})
     _add_connection(parser, argparse.SUPPRESS)
     parser.set_defaults(run=command.run, parser=parser, command_words=command.path.split())

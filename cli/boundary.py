@@ -18,9 +18,9 @@ from cli import contexts
 
 DAEMON_SETTINGS = Path("/etc/fairway/fairwayd.toml")
 _DAEMON_FOLDERS = {"state_folder": "/var/lib/fairway", "run_folder": "/run/fairway"}
-_CONTEXTS = "the credentials of your contexts"
-_STATE = "the state of fairwayd"
-_OWN = "the credentials of this command"
+_CONTEXT_CREDENTIALS = "the credentials of your contexts"
+_DAEMON_STATE = "the state of fairwayd"
+_COMMAND_CREDENTIALS = "the credentials of this command"
 # Each of these gives its holder the command's access to the cluster.
 TOKEN_VARIABLES = frozenset({"FAIRWAY_TOKEN", "FAIRWAY_ID_TOKEN", "ACTIONS_ID_TOKEN_REQUEST_TOKEN"})
 
@@ -45,7 +45,7 @@ class Boundary:
         self._allowed = [_real_path(path) for path in (*allowed, os.devnull)]
         self._project = _real_path(".")
         self._private: dict[Path, str] | None = None
-        self.crossings: list[str] = []  # a line for each read outside the project and `allowed`
+        self.crossings: list[str] = []  # one message for each read outside the project and `allowed`
 
     def set_project(self, folder: str) -> None:
         self._project = _real_path(folder)
@@ -53,9 +53,9 @@ class Boundary:
 
     def quiet(self) -> Boundary:
         """Returns a copy with its own empty `crossings`, so that its reads are not reported with ours."""
-        other = copy.copy(self)
-        other.crossings = []
-        return other
+        duplicate = copy.copy(self)
+        duplicate.crossings = []
+        return duplicate
 
     def check(self, path: str | Path, key: str, *, filtered: bool = False) -> None:
         """Checks a file or folder before it is read, and adds to `crossings` if it is outside the project.
@@ -63,24 +63,28 @@ class Boundary:
         `key` is the Compose key that names the path. `filtered` means that an ignore file may exclude parts of the
         folder. Raises Forbidden for credentials and daemon state.
         """
-        real = _real_path(path)
-        if not os.path.exists(real):  # noqa: PTH110 - Path.exists raises for a folder that may not be searched
+        real_path = _real_path(path)
+        if not os.path.exists(real_path):  # noqa: PTH110 - Path.exists raises for a folder that may not be searched
             return
-        if real.is_relative_to("/proc") and real.name == "environ":
-            raise Forbidden(0, f"it may contain {_OWN}, which a Compose file may never read")
+        if real_path.is_relative_to("/proc") and real_path.name == "environ":
+            raise Forbidden(0, f"it may contain {_COMMAND_CREDENTIALS}, which a Compose file may never read")
         if self._private is None:
             self._private = dict(self._private_paths())
-        for private, what in self._private.items():
-            if real.is_relative_to(private):
-                raise Forbidden(0, f"it is part of {what} ({private}), which a Compose file may never read")
-            if private.is_relative_to(real):
-                if not (filtered and real.is_relative_to(self._project)):
-                    raise Forbidden(0, f"it contains {what} ({private}), which a Compose file may never read")
-                self.crossings.append(f"{key}: {real} contains {what}; move {private} out of it")
+        for private_path, description in self._private.items():
+            if real_path.is_relative_to(private_path):
+                raise Forbidden(0, f"it is part of {description} ({private_path}), which a Compose file may never read")
+            if private_path.is_relative_to(real_path):
+                if not (filtered and real_path.is_relative_to(self._project)):
+                    raise Forbidden(
+                        0, f"it contains {description} ({private_path}), which a Compose file may never read"
+                    )
+                self.crossings.append(f"{key}: {real_path} contains {description}; move {private_path} out of it")
                 break
-        if not any(real.is_relative_to(root) for root in (self._project, *self._allowed)):
-            folder = shlex.quote(str(real if real.is_dir() or real.parent == Path("/") else real.parent))
-            self.crossings.append(f"{key}: {real} is outside the project; allow it with --allow-read {folder}")
+        if not any(real_path.is_relative_to(root) for root in (self._project, *self._allowed)):
+            folder = shlex.quote(
+                str(real_path if real_path.is_dir() or real_path.parent == Path("/") else real_path.parent)
+            )
+            self.crossings.append(f"{key}: {real_path} is outside the project; allow it with --allow-read {folder}")
 
     def _private_paths(self) -> Iterator[tuple[Path, str]]:
         """Yields each existing path that must never be read, with its description.
@@ -89,23 +93,25 @@ class Boundary:
         """
         for folder in map(_real_path, _context_folders(self._environment)):
             if not (folder.is_relative_to(self._project) or self._project.is_relative_to(folder)):
-                yield from _existing_paths(_CONTEXTS, folder)
+                yield from _existing_paths(_CONTEXT_CREDENTIALS, folder)
             with contextlib.suppress(OSError):
-                keys = (key.parent for key in folder.glob("*/key.pem") if key.parent != self._project)
-                yield from _existing_paths(_CONTEXTS, folder / "contexts.json", *keys)
+                key_folders = (key.parent for key in folder.glob("*/key.pem") if key.parent != self._project)
+                yield from _existing_paths(_CONTEXT_CREDENTIALS, folder / "contexts.json", *key_folders)
         if file := self._environment.get("FAIRWAY_ID_TOKEN_FILE"):
-            yield from _existing_paths(_OWN, Path(file))
+            yield from _existing_paths(_COMMAND_CREDENTIALS, Path(file))
         for folder in map(_real_path, _daemon_folders()):
-            parts = [folder / "identity", folder / "raft"] if self._project.is_relative_to(folder) else [folder]
-            yield from _existing_paths(_STATE, *parts)
+            sensitive_paths = (
+                [folder / "identity", folder / "raft"] if self._project.is_relative_to(folder) else [folder]
+            )
+            yield from _existing_paths(_DAEMON_STATE, *sensitive_paths)
 
 
 def _real_path(path: str | Path) -> Path:
     return Path(os.path.realpath(str(path).partition("\0")[0]))
 
 
-def _existing_paths(what: str, *paths: Path) -> Iterator[tuple[Path, str]]:
-    return ((_real_path(path), what) for path in paths if os.path.lexists(path))
+def _existing_paths(description: str, *paths: Path) -> Iterator[tuple[Path, str]]:
+    return ((_real_path(path), description) for path in paths if os.path.lexists(path))
 
 
 def _context_folders(environment: Mapping[str, str]) -> Iterator[Path]:

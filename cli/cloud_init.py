@@ -13,20 +13,20 @@ from proto.rules.join_addresses import LAN, TOKEN_FILE_DEFAULT
 from proto.rules.paths import AUTOMATIC
 
 _PACKAGE = re.compile(r"(?P<url>(?P<scheme>https?)://[!\"$-~]+)(?:#sha256=(?P<digest>[0-9a-fA-F]{64}))?")
-_DOWNLOADED = "/var/cache/apt/archives/fairway.deb"
+_DOWNLOAD_PATH = "/var/cache/apt/archives/fairway.deb"
 
 
 def install_steps(package: str) -> list[str]:
     """Returns shell commands that install the Debian package at `URL[#sha256=DIGEST]`. Raises CommandFailed."""
-    found = _PACKAGE.fullmatch(package)
-    if found is None or (found["scheme"] == "http" and not found["digest"]):
+    match = _PACKAGE.fullmatch(package)
+    if match is None or (match["scheme"] == "http" and not match["digest"]):
         raise CommandFailed("--package", "give an https URL, or an http URL that ends with #sha256=DIGEST", EXIT_USAGE)
-    protocols = "=https,http" if found["digest"] else "=https"  # also applies to redirects
+    protocols = "=https,http" if match["digest"] else "=https"  # also applies to redirects
     return [
-        f"curl -fsSL --proto {protocols} --retry 10 --retry-all-errors -o {_DOWNLOADED} {shlex.quote(found['url'])}",
-        *([f"echo '{found['digest']}  {_DOWNLOADED}' | sha256sum -c"] if found["digest"] else []),
+        f"curl -fsSL --proto {protocols} --retry 10 --retry-all-errors -o {_DOWNLOAD_PATH} {shlex.quote(match['url'])}",
+        *([f"echo '{match['digest']}  {_DOWNLOAD_PATH}' | sha256sum -c"] if match["digest"] else []),
         f"DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y "
-        f"--install-recommends {_DOWNLOADED}",
+        f"--install-recommends {_DOWNLOAD_PATH}",
     ]
 
 
@@ -37,7 +37,7 @@ def cloud_config(
 
     If `install` is empty, the machine image must include Fairway. `public` gives the host a public address.
     """
-    settings = f'[join]\naddresses = {_quoted(list(addresses))}\ntoken_file = "{TOKEN_FILE_DEFAULT}"\n'
+    settings = f'[join]\naddresses = {_toml_array(list(addresses))}\ntoken_file = "{TOKEN_FILE_DEFAULT}"\n'
     if voter and LAN in addresses:
         settings += "announce = true\n"
     if public:
@@ -48,8 +48,8 @@ def cloud_config(
         f"# valid until {expires}.{'' if install else ' The image must have Fairway installed.'}",
         *(["package_update: true", "packages: [ca-certificates, curl]"] if install else []),
         "write_files:",
-        *_file("/etc/fairway/fairwayd.toml", "0644", settings),
-        *_file(TOKEN_FILE_DEFAULT, "0600", token),
+        *_write_files_entry("/etc/fairway/fairwayd.toml", "0644", settings),
+        *_write_files_entry(TOKEN_FILE_DEFAULT, "0600", token),
         "runcmd:",
         "  - |",
         textwrap.indent(" &&\n".join([*install, "systemctl enable fairwayd", "systemctl restart fairwayd"]), "    "),
@@ -57,10 +57,10 @@ def cloud_config(
     return "\n".join(lines) + "\n"
 
 
-def _file(path: str, mode: str, text: str) -> list[str]:
+def _write_files_entry(path: str, mode: str, text: str) -> list[str]:
     return [f"  - path: {path}", f'    permissions: "{mode}"', "    content: |", textwrap.indent(text.strip(), " " * 6)]
 
 
-def _quoted(texts: list[str]) -> str:
+def _toml_array(texts: list[str]) -> str:
     """Formats a TOML array of strings, using the compatible JSON syntax."""
     return json.dumps(texts, ensure_ascii=False)

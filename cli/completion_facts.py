@@ -22,7 +22,7 @@ KINDS = {
     **{kind.noun.upper(): kind.noun.upper() for kind in STORED},
 }
 TEXT = "-"  # free text, without completions
-EVERYWHERE = {"--context": "CONTEXT", "--socket": "FILE", "--tenant": "TENANT"}
+EVERYWHERE = {"--context": "CONTEXT", "--socket": "FILE", "--tenant": "TENANT"}  # options of every command
 
 
 @dataclass
@@ -37,42 +37,42 @@ class Facts:
     words: dict[str, str] = field(default_factory=dict)
     options: dict[str, str] = field(default_factory=lambda: {"--help": "show help", **dict.fromkeys(EVERYWHERE, "")})
     values: dict[str, str] = field(default_factory=lambda: dict(EVERYWHERE))
-    kinds: str = ""
+    kinds: str = ""  # the kinds of names that positional arguments take, separated by "|"
     runs_command: bool = False  # the words after the first name are another command line, as with `exec`
 
 
 def facts() -> dict[str, Facts]:
     """Returns the completion data by command or family path. The key "" is the top level."""
-    found: dict[str, Facts] = {"": Facts()}
+    facts_by_path: dict[str, Facts] = {"": Facts()}
     for command in LISTED.values():
         path = command.path.split()
         for depth, word in enumerate(path):
             parent = " ".join(path[:depth])
             current = " ".join(path[: depth + 1])
             description = FAMILIES.get(current, "") or command.summary
-            found.setdefault(parent, Facts()).below.setdefault(word, description)
-        _add(found.setdefault(command.path, Facts()), command)
-    return found
+            facts_by_path.setdefault(parent, Facts()).below.setdefault(word, description)
+        _add_options(facts_by_path.setdefault(command.path, Facts()), command)
+    return facts_by_path
 
 
-def _add(here: Facts, command: Command) -> None:
+def _add_options(command_facts: Facts, command: Command) -> None:
     kinds: list[str] = []
     for option in options_of(command):
         if option.hidden:
             continue
         if option.names[0].startswith("-"):
             for name in option.names:
-                here.options[name] = str(option.settings.get("help", ""))
+                command_facts.options[name] = str(option.settings.get("help", ""))
                 if "action" not in option.settings or option.settings["action"] == "append":
-                    here.values[name] = _value(option)
+                    command_facts.values[name] = _value_kind(option)
             continue
-        here.runs_command = here.runs_command or option.settings.get("nargs") == "..."
-        here.words.update(dict.fromkeys((*option.settings.get("choices", ()), *option.offered), ""))
+        command_facts.runs_command = command_facts.runs_command or option.settings.get("nargs") == "..."
+        command_facts.words.update(dict.fromkeys((*option.settings.get("choices", ()), *option.offered), ""))
         kinds += _kinds(option)
-    here.kinds = "|".join(dict.fromkeys(kinds))
+    command_facts.kinds = "|".join(dict.fromkeys(kinds))
 
 
-def _value(option: Option) -> str:
+def _value_kind(option: Option) -> str:
     choices = option.settings.get("choices")
     return ",".join(choices) if choices else "|".join(_kinds(option)) or TEXT
 

@@ -49,9 +49,11 @@ def read_project(options: argparse.Namespace, region: str = "", services: Sequen
 
 def files_here() -> tuple[Sequence[str], model.Choices]:
     """Returns the files and settings given before the command. If there are none, the current folder applies."""
-    if (chosen := CHOSEN_PROJECT.get()) is None:
+    if (options := CHOSEN_PROJECT.get()) is None:
         return [], model.Choices()
-    return chosen.files, model.Choices(chosen.name or "", chosen.profile, chosen.env_file, chosen.project_directory)
+    return options.files, model.Choices(
+        options.name or "", options.profile, options.env_file, options.project_directory
+    )
 
 
 def app_here() -> str:
@@ -75,8 +77,8 @@ def _read(load: Callable[[], T]) -> T:
     except model.NoComposeFile as missing:
         message = f"no file was given, and neither this folder nor one above it has any of {', '.join(finding.NAMES)}"
         raise NoFile("read a Compose file", message, EXIT_USAGE) from missing
-    except ComposeRefused as refused:
-        raise CommandFailed("", str(refused)) from refused
+    except ComposeRefused as error:
+        raise CommandFailed("", str(error)) from error
     except OSError as error:
         raise CommandFailed(f"read {error.filename or 'Compose files'}", error.strerror or str(error)) from error
 
@@ -84,7 +86,7 @@ def _read(load: Callable[[], T]) -> T:
 Read = TypeVar("Read", model.Model, project.Project)
 
 
-def _print_warnings(read: Read) -> Read:
-    for warning in read.warnings:
+def _print_warnings(loaded: Read) -> Read:
+    for warning in loaded.warnings:
         print(f"warning: {warning}", file=sys.stderr)
-    return read
+    return loaded

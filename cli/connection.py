@@ -1,4 +1,7 @@
-"""Connects to a cluster, makes API calls, and turns their failures into readable errors."""
+"""Connects to a cluster, makes API calls, and turns their failures into readable errors.
+
+An endpoint is one of a target's `endpoints`: a Unix socket path, a host:port address or an ssh:// URL.
+"""
 
 from __future__ import annotations
 
@@ -73,10 +76,10 @@ def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: b
 
 def chosen_tenant(options: argparse.Namespace) -> str:
     """Returns the tenant that the options or the environment select, or ""."""
-    named = getattr(options, "tenant", None)
+    tenant = getattr(options, "tenant", None)
     if not getattr(options, "all_tenants", False):
-        return named or os.environ.get("FAIRWAY_TENANT", "").strip().strip("'\"")  # env files may leave quotes
-    if named:
+        return tenant or os.environ.get("FAIRWAY_TENANT", "").strip().strip("'\"")  # env files may leave quotes
+    if tenant:
         raise CommandFailed(" ".join(options.command_words), "use either --tenant or --all-tenants", EXIT_USAGE)
     return ALL_TENANTS
 
@@ -86,16 +89,18 @@ def connect_local(options: argparse.Namespace) -> Cluster:
 
     It uses the local daemon and ignores the current context, unless --context or FAIRWAY_CONTEXT names an SSH context.
     """
-    path = os.environ.get("FAIRWAY_SOCKET")
-    named = None if options.socket else options.context or (None if path else os.environ.get("FAIRWAY_CONTEXT"))
-    if named and ssh.is_url(named):
-        return Cluster(Target(addresses=[named]))
-    if named:
+    socket_path = os.environ.get("FAIRWAY_SOCKET")
+    context_name = (
+        None if options.socket else options.context or (None if socket_path else os.environ.get("FAIRWAY_CONTEXT"))
+    )
+    if context_name and ssh.is_url(context_name):
+        return Cluster(Target(addresses=[context_name]))
+    if context_name:
         with contextlib.suppress(CommandFailed):
-            context = contexts.read(contexts.folder_of(os.environ)).find(named)
+            context = contexts.read(contexts.folder_of(os.environ)).find(context_name)
             if context.is_ssh:
-                return Cluster(Target(addresses=context.addresses[:1], context=named))
-    return Cluster(Target(socket=options.socket or path or SOCKET_DEFAULT, for_one_host=True))
+                return Cluster(Target(addresses=context.addresses[:1], context=context_name))
+    return Cluster(Target(socket=options.socket or socket_path or SOCKET_DEFAULT, for_one_host=True))
 
 
 @dataclass(frozen=True)
@@ -104,7 +109,7 @@ class _Methods:
 
     call: Callable[[Callable[[Any], Any]], Any]
     seconds_max: float = CALL_SECONDS_MAX
-    before: Callable[[str], None] = lambda _name: None
+    before: Callable[[str], None] = lambda _name: None  # called with the method's name when it is looked up
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         self.before(name)
@@ -126,14 +131,14 @@ class Cluster:
         self.tenant = tenant  # sent with every call; may be ALL_TENANTS
         self.region = ""  # if set, every call is forwarded to this region; see cli/regions.py
         self.call_seconds_max = CALL_SECONDS_MAX  # the timeout of `ask` and `read`
-        self._place = ""  # the socket path or address of the latest connection
-        self._given_up: list[str] = []  # addresses that failed, most recent last
+        self._endpoint = ""  # the endpoint of the latest connection
+        self._failed_endpoints: list[str] = []  # most recent last
         self._has_alternatives = True  # false if the latest connection was a last resort after trying all addresses
         self._channel: grpc.Channel | None = None
-        self._checked: grpc.Channel | None = None  # the channel whose daemon is known to support tenants
+        self._tenant_checked_channel: grpc.Channel | None = None  # its daemon is known to support tenants
         self._tunnel: ssh.Tunnel | None = None
-        self._connecting = threading.Lock()
-        self._checked_s = 0.0  # when the voter was last seen to have a leader
+        self._connect_lock = threading.Lock()
+        self._voter_checked_s = 0.0  # when the voter was last seen to have a leader
         self._open_streams = 0
 
     @property
@@ -155,10 +160,10 @@ class Cluster:
         if self.target.is_ssh:
             yield self
             return
-        with contextlib.closing(Cluster(self.target, for_people=self._for_people, tenant=self.tenant)) as own:
-            own.region = self.region
-            own._reload()
-            yield own
+        with contextlib.closing(Cluster(self.target, for_people=self._for_people, tenant=self.tenant)) as connection:
+            connection.region = self.region
+            connection._reload()
+            yield connection
 
     def open(self, operation: str) -> None:
         """Connects now, which also brings a stored context up to date."""
@@ -172,15 +177,15 @@ class Cluster:
 
     def sibling(self, target: Target, region: str = "") -> Cluster:
         """Returns another connection with the same tenant and settings."""
-        other = Cluster(target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
-        other.region = region
-        return other
+        connection = Cluster(target, for_people=self._for_people, tenant=self.tenant, prompts=self._prompts)
+        connection.region = region
+        return connection
 
     def successor(self, *, failed: bool) -> Cluster:
         """Returns a new connection and leaves this one open. If `failed`, the new one tries this voter last."""
-        following = self.sibling(self.target, self.region)
-        following._given_up = self._without_place() if failed else self._given_up
-        return following
+        connection = self.sibling(self.target, self.region)
+        connection._failed_endpoints = self._failed_with_current_last() if failed else self._failed_endpoints
+        return connection
 
     def has_leader(self) -> bool | None:
         """Returns whether the connected voter is still usable, or None if it does not answer.
@@ -194,7 +199,7 @@ class Cluster:
         if not target.pem:
             return True
         try:
-            return _get_context(replace(target, folder=None), self._place, channel).has_leader
+            return _get_context(replace(target, folder=None), self._endpoint, channel).has_leader
         except grpc.RpcError as error:
             return is_final(error) or (False if refusal_code(error) else None)
         except ValueError:  # another thread has closed the channel
@@ -227,16 +232,16 @@ class Cluster:
 
         With `repeatable`, the call is retried at other addresses if one is unavailable, so it must be idempotent.
         """
-        until_s = time.monotonic() + RATE_LIMITED_SECONDS_MAX
-        told = not sys.stderr.isatty()
+        deadline_s = time.monotonic() + RATE_LIMITED_SECONDS_MAX
+        skip_notice = not sys.stderr.isatty()
         while True:
             try:
                 return self._attempt(operation, lambda channel: invoke(self._control(channel)), repeatable)
             except CommandFailed as failure:  # no sleep is needed: the daemon delays its rate-limit refusal
-                if refusal_code(failure.__cause__) != TOO_FAST or time.monotonic() > until_s:
+                if refusal_code(failure.__cause__) != TOO_FAST or time.monotonic() > deadline_s:
                     raise
-            if not told:
-                told = True
+            if not skip_notice:
+                skip_notice = True
                 print(f"The cluster is busy; trying again for up to {RATE_LIMITED_SECONDS_MAX:g} s.", file=sys.stderr)
 
     def local(self, operation: str, invoke: Callable[[LocalStub], T]) -> T:
@@ -266,26 +271,28 @@ class Cluster:
     def reconnect(self) -> None:
         """Closes the connection, so that the next call tries the other addresses first."""
         self.close()
-        self._given_up = self._without_place()
+        self._failed_endpoints = self._failed_with_current_last()
         self._reload()
 
-    def _without_place(self) -> list[str]:
-        return [*(place for place in self._given_up if place != self._place), self._place]
+    def _failed_with_current_last(self) -> list[str]:
+        return [*(endpoint for endpoint in self._failed_endpoints if endpoint != self._endpoint), self._endpoint]
 
     def _reload(self) -> None:
         """Reloads the stored context, which other commands may have renewed while this one was running."""
         target = self.target
         if target.folder is not None and target.pem:
             with contextlib.suppress(CommandFailed):
-                stored = stored_target(contexts.read(target.folder), target.context)
-                if not set(stored.addresses).isdisjoint(target.addresses):  # else the name means another cluster now
-                    self.target = replace(target, addresses=stored.addresses, pem=stored.pem)
+                latest_target = stored_target(contexts.read(target.folder), target.context)
+                if not set(latest_target.addresses).isdisjoint(
+                    target.addresses
+                ):  # else the name means another cluster now
+                    self.target = replace(target, addresses=latest_target.addresses, pem=latest_target.pem)
 
     def _control(self, channel: grpc.Channel) -> ControlStub:
-        if self.tenant not in ("", ALL_TENANTS) and channel is not self._checked:
+        if self.tenant not in ("", ALL_TENANTS) and channel is not self._tenant_checked_channel:
             # An older build would ignore the tenant and act in another one.
             _check_tenants(control_stub(channel), self.tenant)
-            self._checked = channel
+            self._tenant_checked_channel = channel
         headers = (TENANT, quote(self.tenant, safe="*")), (REGION, self.region)
         return control_stub(channel, tuple(header for header in headers if header[1]))
 
@@ -311,8 +318,8 @@ class Cluster:
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
                 failure = self._explain(operation, error)
-                is_here = failure.exit_code == EXIT_UNREACHABLE and refusal_code(error) != REGION_SILENT
-                if not is_here or attempt == attempts - 1 or not self._has_alternatives:
+                voter_unreachable = failure.exit_code == EXIT_UNREACHABLE and refusal_code(error) != REGION_SILENT
+                if not voter_unreachable or attempt == attempts - 1 or not self._has_alternatives:
                     raise failure from error
                 self.reconnect()
         raise AssertionError("every attempt returns or raises")
@@ -323,10 +330,10 @@ class Cluster:
         target = self.target
         if channel is None or not target.pem or len(target.addresses) < 2 or self._open_streams:
             return
-        if time.monotonic() - self._checked_s < UNCHECKED_SECONDS_MAX:
+        if time.monotonic() - self._voter_checked_s < UNCHECKED_SECONDS_MAX:
             return
         usable = self.has_leader()
-        self._checked_s = time.monotonic()
+        self._voter_checked_s = time.monotonic()
         if not usable:
             self.reconnect()
 
@@ -338,17 +345,21 @@ class Cluster:
         return failure
 
     def _connect(self, operation: str) -> grpc.Channel:
-        with self._connecting:
+        with self._connect_lock:
             if self._tunnel is not None and not self._tunnel.is_open:
                 self.close()
             if self._channel is None:
                 if self.target.refresh is not None:
                     self.target = self.target.refresh(self.target)
-                fresh = [place for place in self.target.places if place not in self._given_up]
-                places = fresh + [place for place in self._given_up if place in self.target.places]
-                open_any = self._open_ssh if self.target.is_ssh else self._open_best
-                self._place, self._channel = open_any(operation, places)
-                self._checked_s = time.monotonic()
+                untried_endpoints = [
+                    endpoint for endpoint in self.target.places if endpoint not in self._failed_endpoints
+                ]
+                endpoints = untried_endpoints + [
+                    endpoint for endpoint in self._failed_endpoints if endpoint in self.target.places
+                ]
+                open_channel = self._open_ssh if self.target.is_ssh else self._open_best
+                self._endpoint, self._channel = open_channel(operation, endpoints)
+                self._voter_checked_s = time.monotonic()
             return self._channel
 
     def _open_ssh(self, operation: str, urls: Sequence[str]) -> tuple[str, grpc.Channel]:
@@ -357,14 +368,14 @@ class Cluster:
             try:
                 self._tunnel = ssh.Tunnel(url, prompts=self._prompts)
                 if self._tunnel.proxy:
-                    through = {"grpc.enable_http_proxy": 1, "grpc.http_proxy": self._tunnel.proxy}
-                    return url, grpc.insecure_channel("fairway-ssh:1", [*(dict(OPTIONS) | through).items()])
+                    proxy_options = {"grpc.enable_http_proxy": 1, "grpc.http_proxy": self._tunnel.proxy}
+                    return url, grpc.insecure_channel("fairway-ssh:1", [*(dict(OPTIONS) | proxy_options).items()])
                 return url, _open(self.target, self._tunnel.socket_path)
             except ssh.SshFailed as failure:
                 reasons.append(str(failure))
         raise CommandFailed(operation, "; ".join(reasons), EXIT_UNREACHABLE)
 
-    def _open_best(self, operation: str, places: Sequence[str], renews: bool = True) -> tuple[str, grpc.Channel]:
+    def _open_best(self, operation: str, endpoints: Sequence[str], may_renew: bool = True) -> tuple[str, grpc.Channel]:
         """Connects to the first voter that answers and has a leader.
 
         This keeps changes away from voters that are frozen, partitioned or removed. If there is no such voter, it
@@ -373,68 +384,68 @@ class Cluster:
         target = self.target
         reasons = {}
         refused_by_tls = False
-        without_leader: list[tuple[str, str]] = []  # (configured address, resolved address)
-        failing: list[tuple[str, str]] = []
+        leaderless_voters: list[tuple[str, str]] = []  # (configured address, resolved address)
+        failing_voters: list[tuple[str, str]] = []
         self._has_alternatives = True
-        for place, address, error in race_records(places, _probe, records_of):
+        for endpoint, address, error in race_records(endpoints, _probe, records_of):
             if error is not None:
-                reasons[place] = why_unreachable(place, error, for_one_host=target.for_one_host)
+                reasons[endpoint] = why_unreachable(endpoint, error, for_one_host=target.for_one_host)
                 continue
             channel = _open(target, address)
             try:
-                if place.startswith("/"):
-                    return place, channel
-                reply = _get_context(target, place, channel)
-                if reply.new_ca_due and renews and target.folder is not None:
+                if endpoint.startswith("/"):
+                    return endpoint, channel
+                reply = _get_context(target, endpoint, channel)
+                if reply.new_ca_due and may_renew and target.folder is not None:
                     with contextlib.closing(channel):
                         pem = ca_rotation.renew_certificate(target.folder, target.context, target.pem, channel)
                     self.target = replace(target, pem=pem)
-                    return self._open_best(operation, places, False)
+                    return self._open_best(operation, endpoints, False)
                 if reply.has_leader:
-                    return place, channel
-                without_leader.append((place, address))
+                    return endpoint, channel
+                leaderless_voters.append((endpoint, address))
             except grpc.RpcError as refusal:
-                if renews and target.refresh and target.recover and refusal_code(refusal) == EXPIRED:
+                if may_renew and target.refresh and target.recover and refusal_code(refusal) == EXPIRED:
                     channel.close()
                     self.target = target.recover(target)
-                    return self._open_best(operation, places, False)
+                    return self._open_best(operation, endpoints, False)
                 if is_final(refusal):
-                    return place, channel
-                by_tls = refusal.code() == grpc.StatusCode.UNAVAILABLE and is_refused_by_tls(refusal)
-                if by_tls or refusal_code(refusal) == CA_REPLACED:
-                    reasons[place] = f"{place}: {explain('', refusal)}"
+                    return endpoint, channel
+                is_tls_error = refusal.code() == grpc.StatusCode.UNAVAILABLE and is_refused_by_tls(refusal)
+                if is_tls_error or refusal_code(refusal) == CA_REPLACED:
+                    reasons[endpoint] = f"{endpoint}: {explain('', refusal)}"
                     refused_by_tls = True
                 else:
-                    failing.insert(0 if refusal_code(refusal) else len(failing), (place, address))
+                    failing_voters.insert(0 if refusal_code(refusal) else len(failing_voters), (endpoint, address))
             channel.close()
-        if refused_by_tls and renews and target.recover is not None:
+        if refused_by_tls and may_renew and target.recover is not None:
             self.target = target.recover(target)
             if self.target.pem != target.pem:
-                return self._open_best(operation, places, False)
+                return self._open_best(operation, endpoints, False)
         self._has_alternatives = False
-        for place, address in without_leader + failing:
-            return place, _open(target, address)
+        for endpoint, address in leaderless_voters + failing_voters:
+            return endpoint, _open(target, address)
         message = (
-            "; ".join(reasons[address] for address in places if address in reasons) or "the context has no address"
+            "; ".join(reasons[address] for address in endpoints if address in reasons) or "the context has no address"
         )
         if refused_by_tls:
-            message = _blame_context(target, message)
+            message = _explain_tls_refusal(target, message)
         elif target.folder is not None:
             message += f"\nIf the hosts have new addresses: fairway context update {target.context} --add-address HOST"
         raise CommandFailed(operation, message, EXIT_UNREACHABLE)
 
 
-def _get_context(target: Target, place: str, channel: grpc.Channel) -> GetContextReply:
+def _get_context(target: Target, endpoint: str, channel: grpc.Channel) -> GetContextReply:
     """Calls GetContext and updates the stored context from the reply. Raises RpcError."""
     control = control_stub(channel)
     reply = control.GetContext(renewal.question(target.pem), timeout=CONNECT_SECONDS_MAX)
     if reply.has_leader and target.folder is not None:
-        renewal.refresh(target.folder, target.context, target.pem, place, reply, control)
+        renewal.refresh(target.folder, target.context, target.pem, endpoint, reply, control)
         ca_rotation.remember_join_port(target.folder, target.context, reply.join_port)
     return reply
 
 
-def _blame_context(target: Target, message: str) -> str:
+def _explain_tls_refusal(target: Target, message: str) -> str:
     if target.folder is None:
         return message
     validity = expiry.Validity.of(target.pem["certificate"])
@@ -453,27 +464,27 @@ def _check_tenants(stub: ControlStub, tenant: str) -> None:
         raise CommandFailed(f"work in tenant {tenant}", message) from None
 
 
-def _probe(place: str) -> None:
+def _probe(endpoint: str) -> None:
     """Opens and closes a plain connection, because an OS error comes sooner and says more than gRPC's."""
-    if place.startswith("/"):
-        with system.unix_socket() as unix:
-            unix.settimeout(CONNECT_SECONDS_MAX)
-            unix.connect(place)
+    if endpoint.startswith("/"):
+        with system.unix_socket() as unix_socket:
+            unix_socket.settimeout(CONNECT_SECONDS_MAX)
+            unix_socket.connect(endpoint)
         return
-    with socket.create_connection(host_port(place), timeout=CONNECT_SECONDS_MAX):
+    with socket.create_connection(host_port(endpoint), timeout=CONNECT_SECONDS_MAX):
         pass
 
 
-def _open(target: Target, place: str) -> grpc.Channel:
-    if place.startswith("/"):
+def _open(target: Target, endpoint: str) -> grpc.Channel:
+    if endpoint.startswith("/"):
         # Without a plain authority some servers refuse the percent-encoded path.
-        return grpc.insecure_channel(f"unix:{place}", [*OPTIONS, ("grpc.default_authority", "localhost")])
+        return grpc.insecure_channel(f"unix:{endpoint}", [*OPTIONS, ("grpc.default_authority", "localhost")])
     credentials = grpc.ssl_channel_credentials(
         root_certificates=target.pem["ca"],
         private_key=target.pem["key"],
         certificate_chain=target.pem["certificate"],
     )
-    address = host_port_text(*host_port(place))
+    address = host_port_text(*host_port(endpoint))
     return grpc.secure_channel(address, credentials, [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)])
 
 
@@ -487,11 +498,11 @@ def require_levels(cluster: Cluster, operation: str, needed: Sequence[tuple[int,
 
     Each level is paired with the name of the feature, as a plural noun for the message.
     """
-    present = feature_level_of(cluster, operation) if needed else 0
-    for level, what in needed:
-        if present < level:
+    cluster_level = feature_level_of(cluster, operation) if needed else 0
+    for level, feature in needed:
+        if cluster_level < level:
             raise CommandFailed(
                 operation,
-                f"{what} need feature level {level}, the cluster is at {present}: upgrade "
+                f"{feature} need feature level {level}, the cluster is at {cluster_level}: upgrade "
                 "fairway on the hosts that run an older build (`fairway host ls -o wide` shows them)",
             )

@@ -46,12 +46,12 @@ class ContainerdImage:
         options = [("grpc.max_receive_message_length", MESSAGE_BYTES_MAX)]
         self._channel = grpc.insecure_channel(f"unix:{socket}", options=options)
         try:
-            found = self._find_image(text, namespace)
+            image = self._find_image(text, namespace)
         except BaseException:
             close_channel(self._channel)
             raise
-        self.name = found.name
-        self._target = found.target
+        self.name = image.name
+        self._target = image.target
 
     def __enter__(self) -> ContainerdImage:
         return self
@@ -64,24 +64,24 @@ class ContainerdImage:
         digest = self._target.digest
         size = self._target.size
         media_type = self._target.media_type
-        document = self._document(digest)
+        document = self._read_json(digest)
         for _ in range(INDEX_DEPTH_MAX):
             if "manifests" not in document:
                 break
-            entry = self._of_platform(document["manifests"])
+            entry = self._select_platform(document["manifests"])
             digest = str(entry["digest"])
             size = int(entry["size"])
             media_type = str(entry.get("mediaType", ""))
-            document = self._document(digest)
+            document = self._read_json(digest)
         index = {"schemaVersion": 2, "manifests": [{"mediaType": media_type, "digest": digest, "size": size}]}
-        yield from _member("oci-layout", _LAYOUT)
-        yield from _member("index.json", json.dumps(index).encode())
+        yield from _tar_member("oci-layout", _LAYOUT)
+        yield from _tar_member("index.json", json.dumps(index).encode())
         blobs = {digest: size}
         for blob in (document["config"], *document.get("layers", ())):
             blobs[str(blob["digest"])] = int(blob["size"])
         for blob_digest, size_bytes in blobs.items():
             yield tar_header(f"blobs/{blob_digest.replace(':', '/')}", size_bytes)
-            yield from self._read(blob_digest)
+            yield from self._read_blob(blob_digest)
             yield bytes(-size_bytes % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
 
@@ -98,32 +98,35 @@ class ContainerdImage:
         names = full_names(text)
         for image in reply.images:
             if image.name in names:
-                found: api.Image = image
-                return found
+                match: api.Image = image
+                return match
         raise CommandFailed(
             self._operation,
             f"there is no image {text} in the namespace {namespace} of the containerd at "
             f"{self._socket}; `ctr -n {namespace} images ls` lists them, and --namespace names another",
         )
 
-    def _of_platform(self, entries: list[dict[str, Any]]) -> dict[str, Any]:
-        wanted = _ARCHITECTURES.get(platform.machine(), platform.machine())
+    def _select_platform(self, entries: list[dict[str, Any]]) -> dict[str, Any]:
+        architecture = _ARCHITECTURES.get(platform.machine(), platform.machine())
         for entry in entries:
             entry_platform = entry.get("platform") or {}
-            if entry_platform.get("os", "linux") == "linux" and entry_platform.get("architecture", wanted) == wanted:
+            if (
+                entry_platform.get("os", "linux") == "linux"
+                and entry_platform.get("architecture", architecture) == architecture
+            ):
                 return entry
-        raise CommandFailed(self._operation, f"the image is not for linux/{wanted}, which this machine is")
+        raise CommandFailed(self._operation, f"the image is not for linux/{architecture}, which this machine is")
 
-    def _document(self, digest: str) -> dict[str, Any]:
+    def _read_json(self, digest: str) -> dict[str, Any]:
         data = b""
-        for chunk in self._read(digest):
+        for chunk in self._read_blob(digest):
             data += chunk
             if len(data) > DOCUMENT_BYTES_MAX:
                 raise CommandFailed(self._operation, f"{digest} is larger than a manifest may be")
         document: dict[str, Any] = json.loads(data)
         return document
 
-    def _read(self, digest: str) -> Iterator[bytes]:
+    def _read_blob(self, digest: str) -> Iterator[bytes]:
         method = self._channel.unary_stream(
             "/containerd.services.content.v1.Content/Read",
             request_serializer=api.ReadContentRequest.SerializeToString,
@@ -146,6 +149,6 @@ class ContainerdImage:
         return CommandFailed(self._operation, f"containerd at {self._socket}: {message}")
 
 
-def _member(name: str, data: bytes) -> Iterator[bytes]:
+def _tar_member(name: str, data: bytes) -> Iterator[bytes]:
     yield tar_header(name, len(data))
     yield data + bytes(-len(data) % tarfile.BLOCKSIZE)

@@ -31,7 +31,7 @@ VOTERS_MAX = 32
 LOCK_SECONDS_MAX = 30.0
 LOCK_POLL_SECONDS = 0.02
 
-_held = threading.local()
+_lock_state = threading.local()  # `folder` is the folder that this thread has locked
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ class Contexts:
 
     folder: Path
     current: str = ""
-    known: dict[str, Context] = field(default_factory=dict)
+    known: dict[str, Context] = field(default_factory=dict)  # all contexts, by name
 
     def find(self, name: str) -> Context:
         """Returns the named context. Raises CommandFailed if it does not exist."""
@@ -72,8 +72,8 @@ class Contexts:
 
 def folder_of(environment: Mapping[str, str]) -> Path:
     """Returns $FAIRWAY_CONFIG, or else $XDG_CONFIG_HOME/fairway, or else ~/.config/fairway."""
-    if given := environment.get("FAIRWAY_CONFIG"):
-        return Path(given)
+    if folder := environment.get("FAIRWAY_CONFIG"):
+        return Path(folder)
     base = environment.get("XDG_CONFIG_HOME")
     return (Path(base) if base else home_folder() / ".config") / "fairway"
 
@@ -91,8 +91,8 @@ def read(folder: Path) -> Contexts:
     path = folder / "contexts.json"
     try:
         data = json.loads(path.read_bytes())
-        known = {name: Context(name=name, **value) for name, value in data["contexts"].items()}
-        return Contexts(folder, str(data["current"]), known)
+        contexts_by_name = {name: Context(name=name, **value) for name, value in data["contexts"].items()}
+        return Contexts(folder, str(data["current"]), contexts_by_name)
     except FileNotFoundError:
         return Contexts(folder)
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
@@ -102,16 +102,18 @@ def read(folder: Path) -> Contexts:
 @contextlib.contextmanager
 def locked(folder: Path) -> Iterator[None]:
     """Locks the folder against other commands. The lock is reentrant, and is skipped for a read-only folder."""
-    if getattr(_held, "folder", None) == folder:
+    if getattr(_lock_state, "folder", None) == folder:
         yield
         return
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
-            descriptor = os.open(folder / ".lock", os.O_RDWR | (os.O_CREAT if _is_ours(folder) else 0), 0o600)
+            descriptor = os.open(
+                folder / ".lock", os.O_RDWR | (os.O_CREAT if _is_owned_and_writable(folder) else 0), 0o600
+            )
             stack.callback(os.close, descriptor)
             _wait_for_lock(descriptor, folder)
-            stack.callback(setattr, _held, "folder", getattr(_held, "folder", None))
-            _held.folder = folder
+            stack.callback(setattr, _lock_state, "folder", getattr(_lock_state, "folder", None))
+            _lock_state.folder = folder
         yield
 
 
@@ -142,8 +144,8 @@ def use(contexts: Contexts, name: str) -> None:
 def remove(contexts: Contexts, name: str) -> None:
     with _edit_contexts(contexts.folder) as latest:
         latest.find(name)
-        known = {key: value for key, value in latest.known.items() if key != name}
-        _write(latest.folder, "" if latest.current == name else latest.current, known)
+        remaining_contexts = {key: value for key, value in latest.known.items() if key != name}
+        _write(latest.folder, "" if latest.current == name else latest.current, remaining_contexts)
         shutil.rmtree(latest.folder / name, ignore_errors=True)
 
 
@@ -167,18 +169,18 @@ def add(
     """
     check_name(name)
     with _edit_contexts(contexts.folder) as latest:
-        chosen = name
+        unique_name = name
         number = 1
-        while chosen in latest.known and (not cluster_id or latest.known[chosen].cluster_id != cluster_id):
+        while unique_name in latest.known and (not cluster_id or latest.known[unique_name].cluster_id != cluster_id):
             number += 1
-            chosen = f"{name}-{number}"
-        paths = _own_paths(chosen) if pem else dict.fromkeys(_PEM_FILES, "")
-        context = Context(name=chosen, addresses=addresses, cluster_id=cluster_id, **paths)
+            unique_name = f"{name}-{number}"
+        paths = _default_pem_paths(unique_name) if pem else dict.fromkeys(_PEM_FILES, "")
+        context = Context(name=unique_name, addresses=addresses, cluster_id=cluster_id, **paths)
         if pem:
             replace_pem(latest, context, pem)
             _write_voters(latest, context, voters)
-        _write(latest.folder, latest.current or chosen, {**latest.known, chosen: context})
-    return chosen
+        _write(latest.folder, latest.current or unique_name, {**latest.known, unique_name: context})
+    return unique_name
 
 
 def change_addresses(contexts: Contexts, name: str, added: Sequence[str], removed: Sequence[str]) -> list[str]:
@@ -211,19 +213,22 @@ def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working:
     """
     voters = list(voters[:VOTERS_MAX])
 
-    def planned(known: Contexts) -> tuple[Context, bool]:
-        context = known.find(name)
-        before = voters_of(known, context)
-        listed = dict.fromkeys(
+    def plan_update(contexts: Contexts) -> tuple[Context, bool]:
+        """Returns the updated context, and whether anything has changed."""
+        context = contexts.find(name)
+        old_voters = voters_of(contexts, context)
+        candidates = dict.fromkeys(
             [*(address for address in context.addresses if address == working), *context.addresses, *voters]
         )
-        kept = [address for address in listed if address in voters or address not in before or address == working]
-        return replace(context, addresses=kept), kept != context.addresses or before != voters
+        addresses = [
+            address for address in candidates if address in voters or address not in old_voters or address == working
+        ]
+        return replace(context, addresses=addresses), addresses != context.addresses or old_voters != voters
 
-    if not voters or not planned(read(folder))[1] or not _is_ours(_file_of(folder).parent):
+    if not voters or not plan_update(read(folder))[1] or not _is_owned_and_writable(_contexts_file(folder).parent):
         return
     with _edit_contexts(folder) as latest:
-        context = planned(latest)[0]
+        context = plan_update(latest)[0]
         if read_pem(latest, context)["ca"] == used["ca"]:  # else the name may now stand for another cluster
             _write(folder, latest.current, {**latest.known, name: context})
             _write_voters(latest, context, voters)
@@ -246,30 +251,30 @@ def read_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
     """Returns the context's "certificate", "key" and "ca". Like ssh, rejects a private key that others can read."""
     if context.is_ssh:
         return {}
-    found = {}
+    pem = {}
     with locked(contexts.folder):
-        if interrupted := _next_pem(contexts, context):
-            if _is_ours(contexts.folder):
+        if pending_pem := _read_pending_pem(contexts, context):
+            if _is_owned_and_writable(contexts.folder):
                 with contextlib.suppress(CommandFailed):
-                    _finish_replacing(contexts, context, interrupted)
-            return interrupted
+                    _finish_replacing(contexts, context, pending_pem)
+            return pending_pem
         for kind in _PEM_FILES:
             path = contexts.folder / getattr(context, kind)
             try:
                 if kind == "key" and system.HAS_MODES and stat.S_IMODE(path.stat().st_mode) & 0o077:
                     raise CommandFailed(f"context {context.name}", f"others can read {path}; run: chmod 600 {path}")
-                found[kind] = path.read_bytes()
+                pem[kind] = path.read_bytes()
             except OSError as error:
                 raise CommandFailed(f"context {context.name}", f"{path}: {error.strerror}") from error
-    return found
+    return pem
 
 
 def require_renewable(folder: Path, name: str) -> None:
     """Raises CommandFailed unless the context's PEM files may be replaced automatically."""
     context = read(folder).find(name)
-    if any(getattr(context, kind) != path for kind, path in _own_paths(name).items()):
+    if any(getattr(context, kind) != path for kind, path in _default_pem_paths(name).items()):
         raise CommandFailed("", f"its files are not those in {folder / name}")
-    if not _is_ours(folder / name):
+    if not _is_owned_and_writable(folder / name):
         raise CommandFailed("", f"{folder / name} is read-only or belongs to another user")
 
 
@@ -286,14 +291,14 @@ def renew_pem(folder: Path, name: str, new: Mapping[str, bytes], used: Mapping[s
     """Replaces some of a context's PEM files. With `used`, only if no other command has renewed them since."""
     require_renewable(folder, name)
     with locked(folder):
-        known = read(folder)
-        context = known.find(name)
-        stored = read_pem(known, context)
-        if used is None or stored["certificate"] == used["certificate"]:
-            replace_pem(known, context, {**stored, **new})
+        contexts = read(folder)
+        context = contexts.find(name)
+        stored_pem = read_pem(contexts, context)
+        if used is None or stored_pem["certificate"] == used["certificate"]:
+            replace_pem(contexts, context, {**stored_pem, **new})
 
 
-def _next_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
+def _read_pending_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:
     try:
         texts = json.loads((contexts.folder / context.name / _NEXT_PEM).read_bytes())
         return {kind: texts[kind].encode("latin-1") for kind in _PEM_FILES}
@@ -329,40 +334,40 @@ def export_text(
 
 
 def load_export(contexts: Contexts, text: str | bytes, name: str = "") -> str:
-    """Stores what `export` wrote; returns the context's name."""
+    """Stores a context from the JSON that `export` wrote, and returns its name."""
     try:
         document = json.loads(text)
         pem = {kind: str(document["pem"][kind]).encode() for kind in _PEM_FILES} if document["pem"] != {} else {}
         addresses = [str(address) for address in document["addresses"]]
         voters = [str(address) for address in document.get("voters", ())]
-        chosen = name or str(document["name"])
+        context_name = name or str(document["name"])
         cluster_id = str(document["cluster_id"])
         if any(address.startswith("ssh://") == bool(pem) for address in addresses):
             raise ValueError("a context has either ssh:// addresses or a certificate")
     except (ValueError, KeyError, TypeError) as error:
         raise CommandFailed("import a context", f"this is not what 'fairway context export' writes: {error}") from error
-    return add(contexts, chosen, addresses, pem, cluster_id, voters)
+    return add(contexts, context_name, addresses, pem, cluster_id, voters)
 
 
-def _file_of(folder: Path) -> Path:
+def _contexts_file(folder: Path) -> Path:
     """Returns the real path of contexts.json, which may be a symbolic link into the user's dotfiles."""
     return Path(os.path.realpath(folder / "contexts.json"))
 
 
-def _own_paths(name: str) -> dict[str, str]:
+def _default_pem_paths(name: str) -> dict[str, str]:
     return {kind: f"{name}/{kind}.pem" for kind in _PEM_FILES}
 
 
-def _is_ours(folder: Path) -> bool:
+def _is_owned_and_writable(folder: Path) -> bool:
     """Returns whether the current user owns the folder and can write to it.
 
     This is false under `sudo -E`, where root would leave files that the folder's owner cannot read.
     """
     try:
-        found = folder.stat()
+        status = folder.stat()
     except OSError:
         return False
-    return found.st_uid == system.user_id() and bool(found.st_mode & stat.S_IWUSR) and os.access(folder, os.W_OK)
+    return status.st_uid == system.user_id() and bool(status.st_mode & stat.S_IWUSR) and os.access(folder, os.W_OK)
 
 
 def _make_private_folder(path: Path) -> None:
@@ -372,14 +377,14 @@ def _make_private_folder(path: Path) -> None:
         raise CommandFailed(f"write {path}", error.strerror or str(error)) from error
 
 
-def _write(folder: Path, current: str, known: Mapping[str, Context]) -> None:
+def _write(folder: Path, current: str, contexts_by_name: Mapping[str, Context]) -> None:
     contexts = {}
-    for name, context in sorted(known.items()):
+    for name, context in sorted(contexts_by_name.items()):
         contexts[name] = {key: value for key, value in asdict(context).items() if key != "name"}
     _make_private_folder(folder)
     text = json.dumps({"current": current, "contexts": contexts}, indent=2) + "\n"
-    path = _file_of(folder)
-    _write_private(path if _is_ours(path.parent) else folder / "contexts.json", text.encode())
+    path = _contexts_file(folder)
+    _write_private(path if _is_owned_and_writable(path.parent) else folder / "contexts.json", text.encode())
 
 
 def _write_private(path: Path, data: bytes) -> None:

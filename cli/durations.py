@@ -19,13 +19,13 @@ def option_duration_ms(name: str, text: str, low_ms: int = 1, *, needs_unit: boo
     mean days.
     """
     try:
-        found = duration_ms(f"{text}s" if text.isdecimal() and not needs_unit else _in_days(text))
+        milliseconds = duration_ms(f"{text}s" if text.isdecimal() and not needs_unit else _in_days(text))
     except ValueError as error:
-        lifetime = f'{text!r} is not a duration of up to a year; write it like "12h", "90d" or "2w"'
-        raise CommandFailed(name, lifetime if needs_unit else str(error), EXIT_USAGE) from error
-    if found < low_ms:
+        lifetime_message = f'{text!r} is not a duration of up to a year; write it like "12h", "90d" or "2w"'
+        raise CommandFailed(name, lifetime_message if needs_unit else str(error), EXIT_USAGE) from error
+    if milliseconds < low_ms:
         raise CommandFailed(name, f"{text!r} is too short", EXIT_USAGE)
-    return found
+    return milliseconds
 
 
 def _in_days(text: str) -> str:

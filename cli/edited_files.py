@@ -20,15 +20,21 @@ class EditedFiles:
 
     def of(self, service: Service) -> Iterator[str]:
         """Yields the changed paths as written in the Compose file, or nothing if the app's project is not here."""
-        copied = (mount for mount in service.spec.container.mounts if mount.kind == Mount.KIND_SHIPPED or mount.no_copy)
-        deployed = {mount.shipped.source: mount.shipped.digest for mount in copied if mount.shipped.size_bytes}
-        if not deployed or (here := self._project) is None or here.spec.name != service.app:
+        shipped_mounts = (
+            mount for mount in service.spec.container.mounts if mount.kind == Mount.KIND_SHIPPED or mount.no_copy
+        )
+        deployed_digests = {
+            mount.shipped.source: mount.shipped.digest for mount in shipped_mounts if mount.shipped.size_bytes
+        }
+        if not deployed_digests or (local_project := self._project) is None or local_project.spec.name != service.app:
             return
         with suppress(CannotPack, OSError):
-            for mount in here.mounts:
-                if mount.service == service.meta.name and mount.written in deployed:
-                    with closing(pack(mount.path, mount.written)) as packed:
-                        if packed.digest != deployed[mount.written] and not _lacks_mount_point(mount, here.mounts):
+            for mount in local_project.mounts:
+                if mount.service == service.meta.name and mount.written in deployed_digests:
+                    with closing(pack(mount.path, mount.written)) as archive:
+                        if archive.digest != deployed_digests[mount.written] and not _lacks_mount_point(
+                            mount, local_project.mounts
+                        ):
                             yield mount.written
 
     @cached_property

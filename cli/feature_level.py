@@ -8,9 +8,9 @@ from proto import control_pb2
 from proto.rules.levels import SITES_LEVEL
 
 
-def require_level(cluster: Cluster, operation: str, level: int, what: str) -> None:
-    """Raises CommandFailed if the cluster's feature level is below `level`. `what` names the feature in the plural."""
-    require_levels(cluster, operation, [(level, what)])
+def require_level(cluster: Cluster, operation: str, level: int, feature: str) -> None:
+    """Raises CommandFailed if the cluster's feature level is below `level`. `feature` is a plural noun."""
+    require_levels(cluster, operation, [(level, feature)])
 
 
 def require_public_addresses(daemon: Cluster, address: str) -> None:

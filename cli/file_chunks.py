@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import IO
 
 CHUNK_BYTES = 512 * 1024
-_reading = threading.Lock()
+_read_lock = threading.Lock()
 
 
 def file_chunks(file: IO[bytes]) -> Iterator[bytes]:
@@ -17,7 +17,7 @@ def file_chunks(file: IO[bytes]) -> Iterator[bytes]:
     """
     offset = 0
     while True:
-        with _reading:
+        with _read_lock:
             if file.seekable():
                 file.seek(offset)
             data = file.read(CHUNK_BYTES)

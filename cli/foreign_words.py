@@ -162,7 +162,7 @@ _KINDS: Mapping[str, str] = {
     **dict.fromkeys(("ns", "namespaces"), "namespace"),
 }
 _KIND_BEFORE_NAME = re.compile(r"^(deployments?|statefulsets?|sts|daemonsets?|ds|pods?|po|svc|nodes?)/(?=.)")
-_OF_KINDS = frozenset({"get", "describe", "delete", "create"})
+_VERBS_WITH_KIND = frozenset({"get", "describe", "delete", "create"})
 
 _NO_NAMESPACES = "there are no namespaces; name an app, as in shop/web, or a tenant with --tenant"
 
@@ -186,7 +186,7 @@ OPTION_HINTS: Mapping[tuple[str, str], str] = {
     },
 }
 
-# Options before the command.
+# Advice for unsupported options before the command.
 GLOBAL_HINTS: Mapping[str, str] = {
     "-H": "choose a cluster with --context NAME or --context ssh://USER@HOST, or a socket with --socket PATH",
     "--host": "choose a cluster with --context NAME or --context ssh://USER@HOST, or a socket with --socket PATH",
@@ -201,28 +201,28 @@ class Hint(Exception):
     """Tells the user which command to type instead."""
 
 
-def translate(words: Sequence[str], ours: Container[str]) -> list[str]:
+def translate(words: Sequence[str], command_paths: Container[str]) -> list[str]:
     """Returns the equivalent Fairway command line, or raises Hint.
 
-    `words` begins with the command. `ours` holds the paths of all Fairway commands, such as "ps" and "host ls".
+    `words` begins with the command. `command_paths` holds all Fairway commands, such as "ps" and "host ls".
     """
     words = aliases.resolve(words)
     phrases = [" ".join(words[:length]) for length in (3, 2, 1) if length <= len(words)]
-    if not words or any(phrase in ours for phrase in phrases):
+    if not words or any(phrase in command_paths for phrase in phrases):
         return [*words]
     rest = [*words[1:]]
     if words[0] in ("compose", "container") and rest:
-        return translate(_verb_first(rest), ours)
+        return translate(_verb_first(rest), command_paths)
     for phrase in phrases:
         count = phrase.count(" ") + 1
         if phrase in REWRITTEN:
-            return translate(REWRITTEN[phrase]([*words[count:]]), ours)
+            return translate(REWRITTEN[phrase]([*words[count:]]), command_paths)
         if phrase in SAME:
             return [*SAME[phrase].split(), *words[count:]]
-        if phrase in HINTS and phrase not in _OF_KINDS:
+        if phrase in HINTS and phrase not in _VERBS_WITH_KIND:
             raise Hint(replacement_hint(phrase, words[count:]))
-    if words[0] in _OF_KINDS:
-        raise Hint(_of_kind(words[0], rest))
+    if words[0] in _VERBS_WITH_KIND:
+        raise Hint(_kubectl_hint(words[0], rest))
     return [*words]
 
 
@@ -231,7 +231,7 @@ def replacement_hint(phrase: str, rest: Sequence[str]) -> str:
     return f"there is no command {phrase!r}; type: fairway {_fill_template(HINTS[phrase], _names(rest))}"
 
 
-def _of_kind(verb: str, rest: list[str]) -> str:
+def _kubectl_hint(verb: str, rest: list[str]) -> str:
     """Returns the hint for a kubectl command with a resource kind, such as `get pods` or `describe node/host-1`."""
     kind, slash, name = rest[0].partition("/") if rest else ("", "", "")
     phrase = f"{verb} {_KINDS.get(kind, kind)}"
@@ -256,16 +256,15 @@ def _names(rest: Sequence[str]) -> list[str]:
 def _fill_template(template: str, names: list[str]) -> str:
     remaining = [shlex.quote(name) for name in names]
 
-    def fill(place: re.Match[str]) -> str:
-        if place[1]:
-            return remaining.pop(0) if remaining else place[1]
-        found = " ".join(remaining)
+    def fill(placeholder: re.Match[str]) -> str:
+        if placeholder[1]:
+            return remaining.pop(0) if remaining else placeholder[1]
+        all_names = " ".join(remaining)
         remaining.clear()
-        return found
+        return all_names
 
-    return re.sub(
-        r" ?\{\}", lambda _: f" {' '.join(remaining)}" if remaining else "", re.sub(r"\{([A-Z]+)\}", fill, template)
-    )
+    text = re.sub(r"\{([A-Z]+)\}", fill, template)
+    return re.sub(r" ?\{\}", lambda _: f" {' '.join(remaining)}" if remaining else "", text)
 
 
 def without_kinds(words: Sequence[str]) -> list[str]:
@@ -287,15 +286,16 @@ def global_hint(option: str, rest: Sequence[str]) -> str:
     return _fill_template(GLOBAL_HINTS.get(option, ""), _names(rest))
 
 
-# Commands whose arguments must be rewritten too.
-_COMPOSE_VALUES = frozenset({"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"})
+_COMPOSE_OPTIONS_WITH_VALUE = frozenset(
+    {"-f", "--file", "-p", "--project-name", "--profile", "--env-file", "--project-directory"}
+)
 
 
 def _verb_first(rest: list[str]) -> list[str]:
     """Moves the verb before Compose's options: `-f F up` becomes `up -f F`."""
     index = 0
     while index < len(rest) and rest[index].startswith("-"):
-        index += 2 if rest[index] in _COMPOSE_VALUES else 1
+        index += 2 if rest[index] in _COMPOSE_OPTIONS_WITH_VALUE else 1
     return [*rest[index : index + 1], *rest[:index], *rest[index + 1 :]]
 
 
@@ -344,6 +344,7 @@ def _help(rest: list[str]) -> list[str]:
     return [*rest, "--help"]
 
 
+# Commands whose arguments must be rewritten too.
 REWRITTEN: Mapping[str, Callable[[list[str]], list[str]]] = {
     "stack deploy": _stack_deploy,
     "stack up": _stack_deploy,

@@ -26,12 +26,12 @@ def commit_of(folder: Path) -> GitCommit | None:
     return GitCommit(id=identifier, subject=subject.strip(), modified=bool(status), committed_unix_ms=unix_ms)
 
 
-def common_ancestor(folder: Path, one: str, other: str) -> str | None:
+def common_ancestor(folder: Path, first: str, second: str) -> str | None:
     """Returns the newest commit that both contain, or None if this clone cannot tell."""
-    # one ID is another deployer's input
-    if not all(re.fullmatch(r"[0-9a-f]{40,64}", commit) for commit in (one, other)):
+    # One of the IDs was supplied by whoever deployed before, so it cannot be trusted.
+    if not all(re.fullmatch(r"[0-9a-f]{40,64}", commit) for commit in (first, second)):
         return None
-    return (_git(folder, "merge-base", one, other) or "").strip() or None
+    return (_git(folder, "merge-base", first, second) or "").strip() or None
 
 
 def _git(folder: Path, *arguments: str) -> str | None:

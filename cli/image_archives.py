@@ -65,11 +65,11 @@ class _Messages:
     def __init__(self, archive: Archive, operation: str, first: control_pb2.LoadImageRequest) -> None:
         self._archive = archive
         self._operation = operation
-        self._first = first
+        self._first_message = first
         self.failure: CommandFailed | None = None
 
     def __iter__(self) -> Iterator[control_pb2.LoadImageRequest]:
-        message: control_pb2.LoadImageRequest | None = self._first
+        message: control_pb2.LoadImageRequest | None = self._first_message
         try:
             for data in self._archive():
                 yield control_pb2.LoadImageRequest(data=data) if message is None else _with_data(message, data)

@@ -26,12 +26,12 @@ from proto.rules.host_names import node_name_from_hostname
 from proto.rules.levels import FEATURE_LEVEL
 
 INSTALL_SECONDS_MAX = 1800
-LOOK_SECONDS_MAX = 300  # it may have to start fairwayd
+LOOK_SECONDS_MAX = 300  # timeout for checking a server, which may have to start fairwayd
 LOCK_SECONDS_MAX = 600
 FETCH_SECONDS_MAX = 30
-SILENCE_SECONDS_MAX = 30  # between two lines of progress for a host
+SILENCE_SECONDS_MAX = 30  # the longest pause between two progress lines for a host
 KEY_BYTES_MAX = 1 << 20
-INSTALLATIONS_MAX = 8  # at the same time
+INSTALLATIONS_MAX = 8  # how many servers are installed concurrently
 # The package only recommends these, so that it installs without them. Some providers turn recommendations off.
 TOOLS = ("apparmor", "btrfs-progs", "e2fsprogs", "restic", "sqlite3", "tzdata", "xfsprogs")
 _EXIT_ABSENT = 90
@@ -41,23 +41,25 @@ _REPOSITORY = re.compile(r"https?://[\w.:\[\]-]+(/[\w./~%+-]*)?", re.ASCII)
 _KEY = re.compile(rb"-----BEGIN PGP PUBLIC KEY BLOCK-----.*-----END PGP PUBLIC KEY BLOCK-----", re.DOTALL)
 
 # `ssh_scripts` joins the lines of a script, and allows no backslashes.
-_MISSING = f"""
+_MISSING_TOOLS_FUNCTIONS = f"""
 status() {{ dpkg-query -W -f '${{db:Status-Status}}' "$1" 2>/dev/null; }}
 has() {{ command -v "$1" >/dev/null || [ "$(status "$1")" = installed ]; }}
 needs() {{ [ "$1" != apparmor ] || [ -d /sys/module/apparmor ]; }}
 missing() {{ for name in {" ".join(TOOLS)}; do has $name || ! needs $name || printf '%s ' $name; done; }}
 """
-_START = f"""{_MISSING}
+_START = f"""{_MISSING_TOOLS_FUNCTIONS}
 {report("missing", "$(missing)")}
 start() {{ systemctl is-active --quiet fairwayd || systemctl start fairwayd; }}
 [ -d /run/systemd/system ] || [ -S {SOCKET_DEFAULT} ] || exit {_EXIT_NO_SYSTEMD}
 [ ! -d /run/systemd/system ] || start || {{ journalctl -u fairwayd -n 10 -o cat; exit 1; }}
 [ ! -e {BUILT_ON_HOST} ] || exit {_EXIT_BUILT_ON_HOST}
 """
+_GREP_NETWORK_SETTINGS = (
+    "grep -sE '^[^#]*(port|advertise_address|listen_address|public_address) *=' /etc/fairway/fairwayd.toml"
+)
 # A package whose installation was interrupted counts as absent; Fairway from install.sh counts as present.
-_OWN_SETTINGS = "grep -sE '^[^#]*(port|advertise_address|listen_address|public_address) *=' /etc/fairway/fairwayd.toml"
-_LOOK = f"""{requirements.FACTS_SCRIPT}
-{report("settings", f"$({_OWN_SETTINGS} | wc -l)")}
+_CHECK_SERVER = f"""{requirements.FACTS_SCRIPT}
+{report("settings", f"$({_GREP_NETWORK_SETTINGS} | wc -l)")}
 [ -e /etc/fairway ] || [ -e /var/lib/fairway ] || {report("hostname", "$(uname -n)")}
 state=$(dpkg-query -W -f '${{db:Status-Status}}' fairway 2>/dev/null || true)
 [ "$state" = installed ] || [ -x /usr/local/bin/fairwayd ] || exit {_EXIT_ABSENT}
@@ -85,7 +87,7 @@ $apt update || true
 [ -d /sys/module/wireguard ] || modprobe -n -q wireguard || $apt install --no-remove wireguard-go || true
 """
 # A tool that the host's mirror lacks does not keep the others from being installed.
-_INSTALL_TOOLS = f"""{_MISSING}
+_INSTALL_TOOLS = f"""{_MISSING_TOOLS_FUNCTIONS}
 tools=$(missing)
 add() {{ $apt install --no-remove --no-install-recommends "$@"; }}
 [ -z "$tools" ] || {report("step", "installing $tools")}
@@ -136,11 +138,11 @@ class Source:
 class Server:
     """Describes a server that the user has named."""
 
-    given: str  # as the user wrote it
+    given: str  # the host as the user wrote it
     url: str
     built_here: bool  # the host built its own package, now or earlier
     address: str  # the server's address in the SSH connection, or ""
-    is_installed: bool = True  # and fairwayd runs
+    is_installed: bool = True  # Fairway is installed and fairwayd is running
     has_own_settings: bool = False  # its fairwayd.toml sets ports or addresses
     default_name: str = ""  # its name as a host; empty if its settings or an earlier state may give it another
 
@@ -152,7 +154,7 @@ def source_of(place: str, key_file: str) -> Source | None:
             problem = "give the http(s) URL of an apt repository, without a password or query, or a local .deb file"
             raise CommandFailed("--from", problem, EXIT_USAGE)
         place = place.rstrip("/")
-        return Source(place, _key(place, key_file))
+        return Source(place, _repository_key(place, key_file))
     if key_file:
         raise CommandFailed("--repository-key", "it needs --from URL", EXIT_USAGE)
     if place and _read(place, len(DEB_MAGIC)) != DEB_MAGIC:
@@ -160,14 +162,14 @@ def source_of(place: str, key_file: str) -> Source | None:
     return Source(place) if place else None
 
 
-def _key(repository: str, file: str) -> bytes:
+def _repository_key(repository: str, file: str) -> bytes:
     if not file and not repository.startswith("https://"):
         raise CommandFailed("--from", f"an http URL needs --repository-key FILE, a copy of its {KEY_FILE}", EXIT_USAGE)
     url = f"{repository}/{KEY_FILE}"
-    found = _KEY.search(_read(file, KEY_BYTES_MAX) if file else _fetch(url))
-    if found is None:
+    match = _KEY.search(_read(file, KEY_BYTES_MAX) if file else _fetch(url))
+    if match is None:
         raise CommandFailed(file or url, "this is not a public key as 'gpg --export --armor' writes it", EXIT_USAGE)
-    return found[0].replace(b"\r\n", b"\n") + b"\n"
+    return match[0].replace(b"\r\n", b"\n") + b"\n"
 
 
 def _read(path: str, bytes_max: int) -> bytes:
@@ -210,7 +212,7 @@ class Installer:
         self._source = source_of(place, key_file)
         self._files = contextlib.ExitStack()
         self.level_min = 0  # the feature level of the cluster that the hosts will join
-        self.cluster_versions: list[str] = []  # of the hosts that are in it
+        self.cluster_versions: list[str] = []  # the Fairway versions of that cluster's hosts
 
     def close(self) -> None:
         self._files.close()
@@ -222,27 +224,27 @@ class Installer:
         """
         servers = []
         failures = []
-        for given in dict.fromkeys(hosts):
+        for host_argument in dict.fromkeys(hosts):
             try:
-                servers.append(self._check(given))
+                servers.append(self._check(host_argument))
             except CommandFailed as failure:
                 failures.append(failure)
         raise_all(failures)
         return servers
 
-    def _check(self, given: str) -> Server:
-        url = url_of(given)
+    def _check(self, host_argument: str) -> Server:
+        url = url_of(host_argument)
         _show(url, "checking the server")
         facts: dict[str, str] = {}
         deadline_s = time.monotonic() + LOOK_SECONDS_MAX
-        with contextlib.closing(Script(_operation(url), url, _LOOK, input_file=Path(os.devnull))) as script:
+        with contextlib.closing(Script(_operation(url), url, _CHECK_SERVER, input_file=Path(os.devnull))) as script:
             facts.update(script.poll())
             while script.status is None:
                 if time.monotonic() > deadline_s:
                     raise _too_slow(url, LOOK_SECONDS_MAX)
                 time.sleep(POLL_S)
                 facts.update(script.poll())
-            server = Server(given, url, False, script.address, False, facts.get("settings", "0") != "0")
+            server = Server(host_argument, url, False, script.address, False, facts.get("settings", "0") != "0")
             if script.status != _EXIT_ABSENT:
                 return _require_started(server, script, facts)
         builds = self._source is None or bool(self._source.version)
@@ -251,41 +253,43 @@ class Installer:
         return replace(server, default_name=node_name_from_hostname(facts["hostname"]) if "hostname" in facts else "")
 
     def install(self, servers: Sequence[Server]) -> tuple[list[Server], list[CommandFailed]]:
-        """Installs and starts fairwayd on the servers that lack it, side by side.
+        """Installs and starts fairwayd concurrently on the servers that lack it.
 
         Returns the servers on which it runs, in the given order, and the failures of the others.
         """
-        done = {server.given: server for server in servers if server.is_installed}
-        waiting = [server for server in servers if not server.is_installed]
-        if waiting and self._source is None:
-            self._source = self._own_version(_operation(waiting[0].url))
-        running: list[_Installation] = []
+        ready_servers = {server.given: server for server in servers if server.is_installed}
+        pending_servers = [server for server in servers if not server.is_installed]
+        if pending_servers and self._source is None:
+            self._source = self._own_version(_operation(pending_servers[0].url))
+        installations: list[_Installation] = []
         failures = []
         with contextlib.ExitStack() as stack:
-            while waiting or running:
-                if waiting and len(running) < INSTALLATIONS_MAX:
+            while pending_servers or installations:
+                if pending_servers and len(installations) < INSTALLATIONS_MAX:
                     try:
-                        running.append(stack.enter_context(contextlib.closing(self._start(waiting.pop(0)))))
+                        installations.append(
+                            stack.enter_context(contextlib.closing(self._start(pending_servers.pop(0))))
+                        )
                     except CommandFailed as failure:
                         failures.append(failure)
                 time.sleep(POLL_S)
-                for installation in list(running):
+                for installation in list(installations):
                     try:
                         if (server := installation.poll()) is None:
                             continue
-                        done[server.given] = server
+                        ready_servers[server.given] = server
                     except CommandFailed as failure:
                         _show(installation.server.url, "the installation failed")
                         failures.append(failure)
                     installation.close()
-                    running.remove(installation)
-        return [done[server.given] for server in servers if server.given in done], failures
+                    installations.remove(installation)
+        return [ready_servers[server.given] for server in servers if server.given in ready_servers], failures
 
     def _start(self, server: Server) -> _Installation:
         source = self._source
         assert source is not None
-        what = f"{source.version}; this takes a few minutes" if source.version else f"from {source.place}"
-        _show(server.url, f"installing Fairway {what}")
+        source_text = f"{source.version}; this takes a few minutes" if source.version else f"from {source.place}"
+        _show(server.url, f"installing Fairway {source_text}")
         operation = _operation(server.url)
         if not source.key:
             script = _FROM_WHEEL if source.version else _FROM_FILE
@@ -316,7 +320,7 @@ class _Installation:
         self.script.close()
 
     def poll(self) -> Server | None:
-        """Returns the server once fairwayd runs on it. Raises CommandFailed."""
+        """Prints new progress. Returns the server once fairwayd runs on it, or else None. Raises CommandFailed."""
         now_s = time.monotonic()
         for key, value in self.script.poll():
             self.facts[key] = value

@@ -29,12 +29,12 @@ class Warnings:
     """Prints each warning once, even if a deploy is planned several times."""
 
     prefix: str = ""
-    _shown: set[str] = field(default_factory=set)
+    _shown_messages: set[str] = field(default_factory=set)
 
     def show(self, plan: PlanAppReply) -> None:
         for message in (*plan.warnings, *(loss.message for loss in plan.losses)):
-            if message not in self._shown:
-                self._shown.add(message)
+            if message not in self._shown_messages:
+                self._shown_messages.add(message)
                 output.warn(self.prefix + message)
 
 
@@ -42,11 +42,11 @@ def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
     """Corrects the plan's warning about an older commit using Git ancestry, since dates may be equal or wrong."""
     before = plan.commit_before
     after = plan.commit_after
-    if (older := common_ancestor(folder, before.id, after.id)) not in (before.id, after.id):
+    if (ancestor := common_ancestor(folder, before.id, after.id)) not in (before.id, after.id):
         return
     for loss in [loss for loss in plan.losses if loss.kind == Loss.KIND_COMMIT]:
         plan.losses.remove(loss)
-    if older != before.id:
+    if ancestor != before.id:
         plan.losses.append(commit_loss(before, after))
 
 
@@ -59,15 +59,17 @@ def confirm_losses(
 ) -> None:
     """Prints the warnings, and returns if the deploy may go on. Raises CommandFailed with EXIT_WOULD_LOSE."""
     warnings.show(plan)
-    accepted: set[bytes] = set()
-    while may_stop(options) and (new := [loss for loss in plan.losses if loss.SerializeToString() not in accepted]):
-        what = f"would take {_kinds_text(new)} away from {app}"
+    accepted_losses: set[bytes] = set()
+    while may_stop(options) and (
+        new_losses := [loss for loss in plan.losses if loss.SerializeToString() not in accepted_losses]
+    ):
+        effect = f"would take {_kinds_text(new_losses)} away from {app}"
         if options.stop_on_loss:
-            message = f"nothing was changed: it {what}; if you mean that, deploy once without --stop-on-loss"
+            message = f"nothing was changed: it {effect}; if you mean that, deploy once without --stop-on-loss"
             raise CommandFailed(f"deploy {app}", message, EXIT_WOULD_LOSE)
-        if not agrees(f"This {what}; see the warnings above.\nDeploy?"):
+        if not agrees(f"This {effect}; see the warnings above.\nDeploy?"):
             raise CommandFailed(f"deploy {app}", "nothing was changed", EXIT_WOULD_LOSE)
-        accepted.update(loss.SerializeToString() for loss in new)
+        accepted_losses.update(loss.SerializeToString() for loss in new_losses)
         warnings.show(plan := replan())  # somebody may have deployed while the question was open
 
 

@@ -18,16 +18,16 @@ from cli.printing.plain_text import escape_controls, escaped_streams
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs a command line and returns its exit code; see `failure.EXIT_STATUSES`."""
-    given = list(sys.argv[1:] if arguments is None else arguments)
-    if given[:1] in (["lab"], ["demo"]):
-        return _main(given)
+    argv = list(sys.argv[1:] if arguments is None else arguments)
+    if argv[:1] in (["lab"], ["demo"]):
+        return _main(argv)
     if sys.platform == "win32":
         from cli import windows_console
 
         with windows_console.prepared_console(), escaped_streams():
-            return _main(given)
+            return _main(argv)
     with escaped_streams():
-        return _main(given)
+        return _main(argv)
 
 
 def program() -> NoReturn:
@@ -44,15 +44,15 @@ def program() -> NoReturn:
     os._exit(code)
 
 
-def _main(given: list[str]) -> int:
+def _main(argv: list[str]) -> int:
     try:
-        code = _run(given)
+        code = _run(argv)
         sys.stdout.flush()
     except CommandFailed as failure:
         _flush()
         print(f"fairway: {escape_controls(hints.with_tenant(str(failure)))}", file=sys.stderr)
         if failure.exit_code == EXIT_FAILED:
-            _say_names(given)
+            _suggest_plain_names(argv)
         return failure.exit_code
     except KeyboardInterrupt:
         _flush()
@@ -64,23 +64,23 @@ def _main(given: list[str]) -> int:
     return code
 
 
-def _run(given: list[str]) -> int:
+def _run(argv: list[str]) -> int:
     hints.TENANT.set("")
-    if given[:1] == ["lab"]:
+    if argv[:1] == ["lab"]:
         from cli.commands import about
 
-        return about.lab_main(given[1:])
-    if "__complete" in given[:7]:
+        return about.lab_main(argv[1:])
+    if "__complete" in argv[:7]:
         os.environ["GRPC_VERBOSITY"] = "NONE"
         from cli.commands import complete
 
-        return complete.complete([word for word in given if word != "__complete"])
+        return complete.complete([word for word in argv if word != "__complete"])
     # gRPC's C core logs to stderr when a connection ends. Silence it, since we report failures ourselves.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from cli import arguments
     from cli.chosen_project import CHOSEN_PROJECT
 
-    options = arguments.parse(given)
+    options = arguments.parse(argv)
     hints.TENANT.set(options.tenant or "")
     CHOSEN_PROJECT.set(options.chosen_project)
     module, _, function = str(options.run).partition(":")
@@ -96,13 +96,13 @@ def _run(given: list[str]) -> int:
     return code
 
 
-def _say_names(given: list[str]) -> None:
+def _suggest_plain_names(argv: list[str]) -> None:
     """Suggests a corrected command line if it has a kubectl-style name such as "deployment/web"."""
     from cli.foreign_words import without_kinds
 
-    plain = without_kinds(given)
-    if plain != given:
-        print(f"fairway: names have no kind here; type: fairway {shlex.join(plain)}", file=sys.stderr)
+    plain_argv = without_kinds(argv)
+    if plain_argv != argv:
+        print(f"fairway: names have no kind here; type: fairway {shlex.join(plain_argv)}", file=sys.stderr)
 
 
 def _flush() -> None:

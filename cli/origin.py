@@ -22,7 +22,7 @@ _WITH_SCHEME = re.compile(r"[a-z0-9+.-]+://(?:[^@/]*@)?(?P<host>[^/:]*)(?::\d+)?
 
 def origin_of(folder: Path, named: bool, machine_id: Path = Path("/etc/machine-id")) -> objects_pb2.Origin:
     """Returns the origin of the project in `folder`. `named` means that its name was set, not taken from the folder."""
-    machine = _text(machine_id).strip()
+    machine = _read_text(machine_id).strip()
     origin = objects_pb2.Origin(named=named, machine=_fingerprint("machine", machine) if machine else "")
     resolved = folder.resolve()
     root = next((parent for parent in (resolved, *resolved.parents) if (parent / ".git").exists()), None)
@@ -40,26 +40,26 @@ def origin_of(folder: Path, named: bool, machine_id: Path = Path("/etc/machine-i
 
 def repository(url: str) -> str:
     """Normalizes a Git URL, so that its SSH and HTTPS forms, with or without credentials, are equal."""
-    found = _WITH_SCHEME.fullmatch(url) or _SCP_LIKE.fullmatch(url)
-    text = f"{found['host']}/{found['path']}" if found else url
+    match = _WITH_SCHEME.fullmatch(url) or _SCP_LIKE.fullmatch(url)
+    text = f"{match['host']}/{match['path']}" if match else url
     return text.lower().rstrip("/").removesuffix(".git").replace("//", "/")
 
 
 def _remotes(git: Path) -> Iterable[str]:
     """Yields the URLs of a repository's remotes. In worktrees and submodules, `.git` is a file."""
     if git.is_file():
-        git = git.parent / _text(git).partition("gitdir:")[2].strip()
-        if common := _text(git / "commondir").strip():
+        git = git.parent / _read_text(git).partition("gitdir:")[2].strip()
+        if common := _read_text(git / "commondir").strip():
             git = git / common
     in_remote = False
-    for line in _text(git / "config").splitlines():
+    for line in _read_text(git / "config").splitlines():
         if section := _SECTION.match(line):
             in_remote = section["name"].lower() == "remote"
-        elif in_remote and (found := _URL.match(line)):
-            yield found["url"]
+        elif in_remote and (match := _URL.match(line)):
+            yield match["url"]
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     """Returns the file's text, or "" if it cannot be read."""
     try:
         with path.open("rb") as file:

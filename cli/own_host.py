@@ -19,7 +19,7 @@ def ask_or_own(
     cluster: Cluster,
     operation: str,
     invoke: Callable[[ControlStub], T],
-    own: Callable[[LocalStub], T],
+    invoke_local: Callable[[LocalStub], T],
     *,
     repeatable: bool = False,
 ) -> T:
@@ -30,8 +30,8 @@ def ask_or_own(
         if failure.exit_code != EXIT_UNREACHABLE or not cluster.is_local:
             raise
         try:
-            reply = cluster.local(operation, own)
-        except CommandFailed as second:
-            raise (second if second.exit_code == EXIT_UNREACHABLE else failure) from None
+            reply = cluster.local(operation, invoke_local)
+        except CommandFailed as local_failure:
+            raise (local_failure if local_failure.exit_code == EXIT_UNREACHABLE else failure) from None
         output.warn("the cluster has no leader now: this is about this host alone")
         return reply

@@ -21,16 +21,18 @@ def removed_services(plan: control_pb2.PlanAppReply) -> list[str]:
 
 def from_elsewhere(name: str, plan: control_pb2.PlanAppReply) -> str:
     """Describes what the deploy would do to the other project's app."""
-    dropped = [change.service for change in plan.changes if change.action == Change.REMOVE]
-    changed = [change.service for change in plan.changes if change.action in (Change.UPDATE, Change.SCALE)]
-    effects = [f"{verb} {', '.join(names)}" for verb, names in (("remove", dropped), ("change", changed)) if names]
+    removed_names = [change.service for change in plan.changes if change.action == Change.REMOVE]
+    changed_names = [change.service for change in plan.changes if change.action in (Change.UPDATE, Change.SCALE)]
+    effects = [
+        f"{verb} {', '.join(names)}" for verb, names in (("remove", removed_names), ("change", changed_names)) if names
+    ]
     return f"app {name} was deployed from another project, and this one would {' and '.join(effects)} there"
 
 
 def confirm_take_over(name: str, plan: control_pb2.PlanAppReply) -> None:
     """Raises CommandFailed with EXIT_OTHER_PROJECT unless the user confirms on a terminal."""
-    what = from_elsewhere(name, plan)
-    if has_terminal() and agrees(f"{what[0].upper()}{what[1:]}.\nReplace it?"):
+    description = from_elsewhere(name, plan)
+    if has_terminal() and agrees(f"{description[0].upper()}{description[1:]}.\nReplace it?"):
         return
     remedy = "deploy it under a name of its own (--name NAME, or name: in the file), or replace it with --take-over"
-    raise CommandFailed(f"deploy {name}", f"nothing was changed: {what}; {remedy}", EXIT_OTHER_PROJECT)
+    raise CommandFailed(f"deploy {name}", f"nothing was changed: {description}; {remedy}", EXIT_OTHER_PROJECT)

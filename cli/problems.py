@@ -15,8 +15,8 @@ from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState,
 from spec.formatting import in_tenant
 from spec.stored import noun_of
 
-ASIDE_SECONDS_MAX = 2.0
-MENTIONED_MAX = 10
+ASIDE_SECONDS_MAX = 2.0  # timeout for reading problems that are only an addition to a listing
+MENTIONED_MAX = 10  # the most problems that `summaries` lists
 CAUSES_MAX = 5
 
 
@@ -42,29 +42,29 @@ def problems_if_known(cluster: Cluster, target: str = "") -> ListProblemsReply |
         return None
 
 
-def app_state(view: control_pb2.AppView, known: ListProblemsReply | None) -> str:
-    if known is None:
+def app_state(view: control_pb2.AppView, reply: ListProblemsReply | None) -> str:
+    if reply is None:
         return "unknown"
-    if state := known.app_states.get(f"{view.app.meta.tenant}/{view.app.meta.name}"):
-        return _state(state)
+    if state := reply.app_states.get(f"{view.app.meta.tenant}/{view.app.meta.name}"):
+        return _state_name(state)
     if view.service_stopped_count and not view.task_wanted_count:
         return "stopped"
     return "healthy" if view.task_wanted_count or view.job_count else "stopped"
 
 
-def service_state(view: control_pb2.ServiceView, known: ListProblemsReply | None) -> str:
-    """Returns the service's health state. `known` must hold only this service's problems."""
-    if known is None:
+def service_state(view: control_pb2.ServiceView, reply: ListProblemsReply | None) -> str:
+    """Returns the service's health state. `reply` must hold only this service's problems."""
+    if reply is None:
         return "unknown"
-    if known.problems:
-        return _state(max(problem.state for problem in known.problems))
+    if reply.problems:
+        return _state_name(max(problem.state for problem in reply.problems))
     is_job = view.service.spec.kind not in (objects_pb2.SERVICE_KIND_REPLICATED, objects_pb2.SERVICE_KIND_GLOBAL)
     return "healthy" if (view.running or is_job) and not view.service.stopped else "stopped"
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:
     """Prints each problem with its causes, and the advice for the root cause."""
-    for number, problem in enumerate(_effects(problems)):
+    for number, problem in enumerate(_without_causes(problems)):
         print(("\n" if number else "") + _summary(problem))
         for cause in problem.causes:
             prefix = "" if cause.subject_id == problem.subject_id else f"{_subject(cause)}: "
@@ -84,15 +84,15 @@ def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
 def warn_of_causes(problems: Iterable[CurrentProblem], service_ids: Container[str]) -> None:
     """Warns once of each root cause of these services' problems, with its next step."""
     roots = (problem.causes[-1] for problem in problems if problem.subject_id in service_ids and problem.causes)
-    outside = {(root.subject_id, root.name): root for root in roots if root.subject_id not in service_ids}
-    for root in [*outside.values()][:CAUSES_MAX]:
+    external_causes = {(root.subject_id, root.name): root for root in roots if root.subject_id not in service_ids}
+    for root in [*external_causes.values()][:CAUSES_MAX]:
         advice = f"; {root.advice}" if root.advice else ""
         output.warn(f"the cause is {_subject(root)}: {root.reason}{advice}")
-    if len(outside) > CAUSES_MAX:
-        output.warn(f"and {len(outside) - CAUSES_MAX} more causes: fairway why")
+    if len(external_causes) > CAUSES_MAX:
+        output.warn(f"and {len(external_causes) - CAUSES_MAX} more causes: fairway why")
 
 
-def _effects(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:
+def _without_causes(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:
     """Leaves out the problems that are printed as the cause of another."""
     causes = {(cause.subject_id, cause.name) for problem in problems for cause in problem.causes}
     return [problem for problem in problems if (problem.subject_id, problem.name) not in causes]
@@ -100,12 +100,12 @@ def _effects(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:
 
 def _summary(problem: CurrentProblem) -> str:
     state = max(entry.state for entry in (problem, *problem.causes) if entry.subject_id == problem.subject_id)
-    return f"{_subject(problem)} ({_state(state)}): {problem.reason}"
+    return f"{_subject(problem)} ({_state_name(state)}): {problem.reason}"
 
 
 def _subject(problem: CurrentProblem) -> str:
     return f"{noun_of(problem.subject_kind)} {in_tenant(problem.subject, problem.tenant)}"
 
 
-def _state(state: HealthState.ValueType) -> str:
+def _state_name(state: HealthState.ValueType) -> str:
     return humanize.enum(HealthState.DESCRIPTOR, state)

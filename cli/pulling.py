@@ -23,14 +23,16 @@ def pull(cluster: Cluster, image: str, refresh: bool, stream: TextIO, app: str =
     operation = f"pull {image}"
     request = control_pb2.PullImageRequest(image=image, refresh=refresh, app=app)
     live = Live(stream)
-    last = control_pb2.PullImageReply()
+    last_reply = control_pb2.PullImageReply()
     for reply in cluster.stream(operation, lambda control: control.PullImage(request, timeout=PULL_SECONDS_MAX)):
-        last = reply
+        last_reply = reply
         if reply.layers and not reply.present:
-            live.show(Progress(tuple(map(_line, reply.layers)) if stream.isatty() else _progress_line(image, reply)))
-    if not last.image_id:
+            live.show(
+                Progress(tuple(map(_layer_line, reply.layers)) if stream.isatty() else _progress_line(image, reply))
+            )
+    if not last_reply.image_id:
         raise CommandFailed(operation, "the pull ended without an answer; see `fairway image ls`")
-    return last
+    return last_reply
 
 
 def pull_for(
@@ -50,7 +52,7 @@ def pull_for(
     wait, and the leader retries. `policy` overwrites the services' pull policies. `leave_missing` leaves missing images
     for the leader to pull later. `built` lists locally built images, which are never pulled.
     """
-    wanted: dict[str, bool] = {}
+    refresh_by_image: dict[str, bool] = {}
     for spec in services:
         if policy and spec.container.image not in built:
             spec.container.pull_policy = PULL_POLICIES[policy]
@@ -59,8 +61,8 @@ def pull_for(
         refresh = spec.container.pull_policy == objects_pb2.PULL_POLICY_ALWAYS
         for name in (spec.container.image, *(init.image for init in spec.container.init_tasks)):
             if name and name not in built:
-                wanted[name] = wanted.get(name, False) or refresh
-    for name, refresh in sorted(wanted.items()):
+                refresh_by_image[name] = refresh_by_image.get(name, False) or refresh
+    for name, refresh in sorted(refresh_by_image.items()):
         if leave_missing and not refresh:
             continue
         try:
@@ -88,7 +90,7 @@ def _progress_line(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]
     return (Line(image, "going", f"pulled {humanize.size(done_bytes)} of {humanize.size(size_bytes)}"),)
 
 
-def _line(layer: control_pb2.LayerProgress) -> Line:
+def _layer_line(layer: control_pb2.LayerProgress) -> Line:
     name = layer.digest.removeprefix("sha256:")[:DIGEST_LENGTH]
     size = humanize.size(layer.size_bytes)
     if layer.here:

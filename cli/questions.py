@@ -17,10 +17,12 @@ def has_terminal() -> bool:
 
 
 def asks_first(options: argparse.Namespace) -> bool:
+    """Returns whether to prompt for confirmation: there is a terminal, and --yes was not given."""
     return not options.yes and has_terminal()
 
 
 def agrees(question: str) -> bool:
+    """Asks a yes-or-no question, and returns whether the answer is yes."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 

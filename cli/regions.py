@@ -16,7 +16,7 @@ from cli.transport.targets import stored_target
 from proto.regions_api_pb2 import ListRegionsReply, ListRegionsRequest
 from proto.regions_pb2 import Region
 
-READ_SECONDS_MAX = 4.0  # for each call of a listing in another region
+READ_SECONDS_MAX = 4.0  # timeout of each call that a listing makes to another region
 
 
 def list_regions(cluster: Cluster) -> ListRegionsReply:
@@ -36,20 +36,22 @@ def list_regions(cluster: Cluster) -> ListRegionsReply:
         cluster.tenant = tenant
 
 
-def region_names(listed: ListRegionsReply) -> list[str]:
+def region_names(listing: ListRegionsReply) -> list[str]:
     """Returns the names of all regions, the local one first."""
-    return list(filter(None, (listed.name, *(region.meta.name for region in listed.regions))))
+    return list(filter(None, (listing.name, *(region.meta.name for region in listing.regions))))
 
 
-def chosen_regions(text: str, listed: ListRegionsReply) -> list[str]:
+def chosen_regions(text: str, listing: ListRegionsReply) -> list[str]:
     """Parses `--regions` into names, in the order given. Raises CommandFailed."""
-    known = region_names(listed)
-    if not known:
+    all_names = region_names(listing)
+    if not all_names:
         raise CommandFailed("--regions", "this cluster is not paired; see `fairway region invite --help`")
-    names = known if text == "all" and text not in known else [part.strip() for part in text.split(",")]
+    names = all_names if text == "all" and text not in all_names else [part.strip() for part in text.split(",")]
     for name in names:
-        if name not in known:
-            raise CommandFailed("--regions", f"there is no region {name!r}; there are {', '.join(known)}", EXIT_USAGE)
+        if name not in all_names:
+            raise CommandFailed(
+                "--regions", f"there is no region {name!r}; there are {', '.join(all_names)}", EXIT_USAGE
+            )
         if names.count(name) > 1:
             raise CommandFailed("--regions", f"{name} is named twice", EXIT_USAGE)
     return names
@@ -71,31 +73,31 @@ def is_not_found(failure: CommandFailed) -> bool:
 
 
 @contextlib.contextmanager
-def in_region(cluster: Cluster, name: str, listed: ListRegionsReply | None = None) -> Iterator[Cluster]:
+def in_region(cluster: Cluster, name: str, listing: ListRegionsReply | None = None) -> Iterator[Cluster]:
     """Yields a connection to a region, in the same tenant. Raises CommandFailed.
 
     For the local region, this is `cluster` itself. For another, it uses the user's context for that cluster if there is
     one, and otherwise forwards calls through `cluster`. It connects at the first call.
     """
-    listed = listed if listed is not None else list_regions(cluster)
-    if name and name == listed.name:
+    listing = listing if listing is not None else list_regions(cluster)
+    if name and name == listing.name:
         yield cluster
         return
-    region = next((peer for peer in listed.regions if peer.meta.name == name), None)
+    region = next((peer for peer in listing.regions if peer.meta.name == name), None)
     if region is None:
-        known = ", ".join(region_names(listed))
-        raise CommandFailed(f"region {name}", f"there is no such region; there are {known or 'none'}")
-    direct = _context_of(cluster, region.cluster_id)
-    with contextlib.closing(direct or cluster.sibling(cluster.target, name)) as connection:
+        all_names = ", ".join(region_names(listing))
+        raise CommandFailed(f"region {name}", f"there is no such region; there are {all_names or 'none'}")
+    direct_connection = _context_of(cluster, region.cluster_id)
+    with contextlib.closing(direct_connection or cluster.sibling(cluster.target, name)) as connection:
         yield connection
 
 
 @contextlib.contextmanager
-def reading_region(cluster: Cluster, name: str, listed: ListRegionsReply) -> Iterator[Cluster]:
+def reading_region(cluster: Cluster, name: str, listing: ListRegionsReply) -> Iterator[Cluster]:
     """Works like `in_region`, but for listings: it has a short timeout, and fails at once for a silent region."""
-    if any(region.meta.name == name and region.state == Region.STATE_SILENT for region in listed.regions):
+    if any(region.meta.name == name and region.state == Region.STATE_SILENT for region in listing.regions):
         raise CommandFailed("", f"region {name} does not answer", EXIT_UNREACHABLE)
-    with in_region(cluster, name, listed) as connection:
+    with in_region(cluster, name, listing) as connection:
         if connection is not cluster:
             connection.call_seconds_max = READ_SECONDS_MAX
         try:
@@ -126,6 +128,6 @@ def _context_of(cluster: Cluster, cluster_id: str) -> Cluster | None:
     """
     if cluster.target.refresh is not None and cluster.target.folder is None:
         return None
-    known = contexts.read(contexts.folder_of(os.environ))
-    names = sorted(name for name, context in known.known.items() if context.cluster_id == cluster_id)
-    return cluster.sibling(stored_target(known, names[0])) if names else None
+    stored_contexts = contexts.read(contexts.folder_of(os.environ))
+    names = sorted(name for name, context in stored_contexts.known.items() if context.cluster_id == cluster_id)
+    return cluster.sibling(stored_target(stored_contexts, names[0])) if names else None

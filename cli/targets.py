@@ -11,7 +11,7 @@ from cli.failure import EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from spec.formatting import several_apps_text
 
-LOOKUP_S_MAX = 3.0  # some commands work without a leader, which the look-up would wait for
+LOOKUP_S_MAX = 3.0  # short, because a look-up waits for a leader and some commands work without one
 
 
 def resolve(cluster: Cluster, operation: str, name: str, *, apps_first: bool = False) -> str:
@@ -29,13 +29,13 @@ def resolve(cluster: Cluster, operation: str, name: str, *, apps_first: bool = F
             raise CommandFailed(operation, f"app {app} has no service {request.service}")
         return f"{app}/{name}"
     cluster.open(operation)
-    with contextlib.suppress(CommandFailed):  # the command's own call says what is wrong
+    with contextlib.suppress(CommandFailed):  # the command's main call will report the error
         reply = cluster.ask_once(operation, lambda control: control.ListServices(request, timeout=LOOKUP_S_MAX))
         apps = {view.service.app for view in reply.services}
         if len(apps) < 2 or (apps_first and any(view.app.meta.name == name for view in list_apps(cluster))):
             return name
-        if (here := _app_here()) in apps:
-            return f"{here}/{name}"
+        if (local_app := _app_here()) in apps:
+            return f"{local_app}/{name}"
     return name
 
 
@@ -77,15 +77,15 @@ def deployed_app_here(
     cluster: Cluster, operation: str, advice: str = "name an app, service or task"
 ) -> objects_pb2.Meta:
     """Returns the app of this folder's Compose file. Raises CommandFailed."""
-    here = _app_here()
+    local_app = _app_here()
     apps = {view.app.meta.name: view.app.meta for view in list_apps(cluster)}
-    if here in apps:
-        return apps[here]
+    if local_app in apps:
+        return apps[local_app]
     if CHOSEN_PROJECT.get():
-        raise CommandFailed(operation, f"the app {here} is not deployed")
-    why = f"the app {here} of this folder is not deployed" if here else "this folder has no Compose file"
+        raise CommandFailed(operation, f"the app {local_app} is not deployed")
+    reason = f"the app {local_app} of this folder is not deployed" if local_app else "this folder has no Compose file"
     available = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
-    raise CommandFailed(operation, f"{advice}: {why}, and {available}", EXIT_USAGE)
+    raise CommandFailed(operation, f"{advice}: {reason}, and {available}", EXIT_USAGE)
 
 
 def full_name(view: control_pb2.ServiceView) -> str:
@@ -94,14 +94,14 @@ def full_name(view: control_pb2.ServiceView) -> str:
 
 def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.ServiceView:
     """Returns the named service. Raises CommandFailed if the name is unknown or ambiguous."""
-    found = cluster.read(operation).ListServices(control_pb2.ListServicesRequest(service=name)).services
-    if not found:
+    matches = cluster.read(operation).ListServices(control_pb2.ListServicesRequest(service=name)).services
+    if not matches:
         raise CommandFailed(operation, "there is no such service; see 'fairway ls' and 'fairway ps'")
-    if len(found) > 1:
+    if len(matches) > 1:
         if name != (resolved := resolve(cluster, operation, name)):
             return one_service(cluster, operation, resolved)
-        raise CommandFailed(operation, several_apps_text(name, (view.service.app for view in found)))
-    return found[0]
+        raise CommandFailed(operation, several_apps_text(name, (view.service.app for view in matches)))
+    return matches[0]
 
 
 def release_number(option: str, text: str) -> int:

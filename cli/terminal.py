@@ -25,12 +25,12 @@ def raw_mode(descriptor: int) -> Iterator[None]:
     import termios
     import tty
 
-    before = termios.tcgetattr(descriptor)
+    saved_attributes = termios.tcgetattr(descriptor)
     try:
         tty.setraw(descriptor, termios.TCSADRAIN)
         yield
     finally:
-        termios.tcsetattr(descriptor, termios.TCSADRAIN, before)
+        termios.tcsetattr(descriptor, termios.TCSADRAIN, saved_attributes)
 
 
 def window_size(descriptor: int) -> tuple[int, int]:
@@ -69,7 +69,7 @@ class SignalPipe:
         self.reader, self._writer = socket.socketpair()
         self.reader.setblocking(False)
         self._writer.setblocking(False)
-        self._before = {number: signal.signal(number, self._on_signal) for number in numbers}
+        self._previous_handlers = {number: signal.signal(number, self._on_signal) for number in numbers}
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         self.write(number)
@@ -87,7 +87,7 @@ class SignalPipe:
 
     def close(self) -> None:
         """Restores the previous signal handlers. The pipe stays open until `release`."""
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
 
     def release(self) -> None:
@@ -100,23 +100,23 @@ class KeySequence:
 
     def __init__(self, keys: bytes) -> None:
         self._keys = keys
-        self._held = b""
+        self._partial_match = b""
         self.complete = False
 
     def feed(self, data: bytes) -> bytes:
         """Consumes input and returns the bytes to forward. Drops the sequence and the rest of `data` after it."""
-        passed = b""
+        forwarded = b""
         for byte in data:
             if not self._keys:
                 return data
-            self._held += bytes([byte])
-            while not self._keys.startswith(self._held):
-                passed = passed + self._held[:1]
-                self._held = self._held[1:]
-            if self._held == self._keys:
+            self._partial_match += bytes([byte])
+            while not self._keys.startswith(self._partial_match):
+                forwarded = forwarded + self._partial_match[:1]
+                self._partial_match = self._partial_match[1:]
+            if self._partial_match == self._keys:
                 self.complete = True
-                return passed
-        return passed
+                return forwarded
+        return forwarded
 
 
 def parse_keys(text: str) -> bytes:

@@ -29,15 +29,15 @@ def prepared_console() -> Iterator[None]:
     kernel = _kernel()
     for stream in (sys.stdout, sys.stderr):
         cast("TextIOWrapper", stream).reconfigure(encoding="utf-8", newline="\n")
-    pages = kernel.GetConsoleCP(), kernel.GetConsoleOutputCP()
+    code_pages = kernel.GetConsoleCP(), kernel.GetConsoleOutputCP()
     kernel.SetConsoleCP(_UTF_8)
     kernel.SetConsoleOutputCP(_UTF_8)
     try:
         with _mode(1, _TERMINAL_OUTPUT), _mode(2, _TERMINAL_OUTPUT):
             yield
     finally:
-        kernel.SetConsoleCP(pages[0])
-        kernel.SetConsoleOutputCP(pages[1])
+        kernel.SetConsoleCP(code_pages[0])
+        kernel.SetConsoleOutputCP(code_pages[1])
 
 
 @contextlib.contextmanager
@@ -48,19 +48,19 @@ def raw_mode(descriptor: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _mode(descriptor: int, added: int, removed: int = 0) -> Iterator[None]:
+def _mode(descriptor: int, set_flags: int, clear_flags: int = 0) -> Iterator[None]:
     """Changes the console's mode flags temporarily. Does nothing for a file or pipe."""
     kernel = _kernel()
-    before = ctypes.c_ulong()
+    saved_mode = ctypes.c_ulong()
     handle = ctypes.c_void_p(importlib.import_module("msvcrt").get_osfhandle(descriptor))
-    is_console = kernel.GetConsoleMode(handle, ctypes.byref(before))
+    is_console = kernel.GetConsoleMode(handle, ctypes.byref(saved_mode))
     if is_console:
-        kernel.SetConsoleMode(handle, before.value & ~removed | added)
+        kernel.SetConsoleMode(handle, saved_mode.value & ~clear_flags | set_flags)
     try:
         yield
     finally:
         if is_console:
-            kernel.SetConsoleMode(handle, before.value)
+            kernel.SetConsoleMode(handle, saved_mode.value)
 
 
 def _kernel() -> Any:

@@ -32,27 +32,27 @@ PROGRAMS = {"docker": Kind.BUILDX, "podman": Kind.PODMAN, "buildah": Kind.BUILDA
 class Builder:
     kind: Kind
     program: str
-    pull_if_missing: str = "--pull=missing"  # the option of Podman and Buildah
+    pull_if_missing: str = "--pull=missing"  # the Podman or Buildah option that pulls only missing images
 
     @property
     def is_docker(self) -> bool:
         return self.kind in (Kind.BUILDX, Kind.DOCKER)
 
 
-def find(operation: str, environment: Mapping[str, str], named: str = "") -> Builder | None:
-    """Returns the builder chosen by `named` or FAIRWAY_BUILDER, or else the first that works, or None.
+def find(operation: str, environment: Mapping[str, str], builder_name: str = "") -> Builder | None:
+    """Returns the builder chosen by `builder_name` or FAIRWAY_BUILDER, or else the first that works, or None.
 
     Raises CommandFailed for `operation` if the chosen builder is unsupported or not installed.
     """
-    if wanted := named or environment.get(VARIABLE, ""):
-        kind = PROGRAMS.get(Path(wanted).name)
+    if requested_name := builder_name or environment.get(VARIABLE, ""):
+        kind = PROGRAMS.get(Path(requested_name).name)
         if kind is None:
             raise CommandFailed(
-                operation, f"{wanted!r} is not a supported builder; use {', '.join(PROGRAMS)}", EXIT_USAGE
+                operation, f"{requested_name!r} is not a supported builder; use {', '.join(PROGRAMS)}", EXIT_USAGE
             )
-        program = shutil.which(wanted)
+        program = shutil.which(requested_name)
         if program is None:
-            raise CommandFailed(operation, f"{wanted} is not installed")
+            raise CommandFailed(operation, f"{requested_name} is not installed")
         return _detect_builder(kind, program)
     for name, kind in PROGRAMS.items():
         program = shutil.which(name)

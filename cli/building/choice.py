@@ -26,65 +26,78 @@ class Choice:
     warning: str = ""
 
 
-def choose(name: str, known: KnownImages, here: ImageBuild, may_build: Callable[[], bool], no_build: bool) -> Choice:
+def choose(
+    name: str, images: KnownImages, local_build: ImageBuild, may_build: Callable[[], bool], no_build: bool
+) -> Choice:
     """Decides whether an existing image can be used, and which.
 
-    `here` describes the local sources. `may_build` returns whether this machine has a builder. `no_build` means that
-    the user asked for the cluster's image.
+    `local_build` describes the local sources. `may_build` returns whether this machine has a builder. `no_build` means
+    that the user asked for the cluster's image.
     """
-    named = known.named
-    running = known.running
-    is_prebuilt = named is not None and not named.build.by_deploy and not known.is_of_preview
-    if named is not None and _is_asked_for(named.build, here, no_build, is_prebuilt):
-        return Choice(named, _difference(name, named.build, here))
-    if named is not None and not here.sources:
-        if named.build.app == here.app or _same_image(named, running):
-            return Choice(named)
-        if running is None or is_prebuilt or (no_build and not known.is_of_preview):
-            return Choice(named, f"image {name} was built for app {named.build.app}, and its sources are not here")
-        hint = f"`--from-release {named.build.app}` takes that one"
-        return Choice(running, f"the app keeps its image {name}, since the newer one is another app's; {hint}")
-    for image in filter(None, (running, *known.earlier)):
-        if here.sources and image.build.sources == here.sources:
+    named_image = images.named
+    running_image = images.running
+    is_prebuilt = named_image is not None and not named_image.build.by_deploy and not images.is_of_preview
+    if named_image is not None and _is_intended(named_image.build, local_build, no_build, is_prebuilt):
+        return Choice(named_image, _mismatch_warning(name, named_image.build, local_build))
+    if named_image is not None and not local_build.sources:
+        if named_image.build.app == local_build.app or _same_image(named_image, running_image):
+            return Choice(named_image)
+        if running_image is None or is_prebuilt or (no_build and not images.is_of_preview):
+            return Choice(
+                named_image, f"image {name} was built for app {named_image.build.app}, and its sources are not here"
+            )
+        hint = f"`--from-release {named_image.build.app}` takes that one"
+        return Choice(running_image, f"the app keeps its image {name}, since the newer one is another app's; {hint}")
+    for image in filter(None, (running_image, *images.earlier)):
+        if local_build.sources and image.build.sources == local_build.sources:
             return Choice(image)
-    if named is None:
+    if named_image is None:
         return Choice()
-    if is_prebuilt and not _same_image(named, running):
+    if is_prebuilt and not _same_image(named_image, running_image):
         mismatch = f"image {name} was built by `fairway build` from other files than those here"
         if may_build():
             return Choice(None, f"{mismatch}, so it is built again; `fairway deploy --no-build` takes it as it is")
-        if not (named.build.commit and here.commit):  # a job that only deploys may lack files that the build had
-            return Choice(named, mismatch)
-    if running is None:
+        if not (
+            named_image.build.commit and local_build.commit
+        ):  # a job that only deploys may lack files that the build had
+            return Choice(named_image, mismatch)
+    if running_image is None:
         return Choice()
-    what = "have changed since it was built" if running.build.sources else "may have changed"
-    return Choice(running, f"the app keeps its image {name}, whose sources {what}; `fairway deploy --build` builds it")
+    change_text = "have changed since it was built" if running_image.build.sources else "may have changed"
+    return Choice(
+        running_image,
+        f"the app keeps its image {name}, whose sources {change_text}; `fairway deploy --build` builds it",
+    )
 
 
-def is_from_other_sources(build: ImageBuild, here: ImageBuild) -> bool:
+def is_from_other_sources(build: ImageBuild, local_build: ImageBuild) -> bool:
     """Returns whether the image is known to have been built from sources other than the local ones."""
-    known = [pair for pair in ((build.sources, here.sources), (build.commit, here.commit)) if all(pair)]
-    return bool(known) and all(built != local for built, local in known)
+    comparable_pairs = [
+        pair for pair in ((build.sources, local_build.sources), (build.commit, local_build.commit)) if all(pair)
+    ]
+    return bool(comparable_pairs) and all(built != local for built, local in comparable_pairs)
 
 
-def _difference(name: str, build: ImageBuild, here: ImageBuild) -> str:
-    if build.options and here.options not in ("", build.options):
+def _mismatch_warning(name: str, build: ImageBuild, local_build: ImageBuild) -> str:
+    if build.options and local_build.options not in ("", build.options):
         return f"image {name} was built with other `args` or another `target` than these files have"
-    if is_from_other_sources(build, here):
+    if is_from_other_sources(build, local_build):
         return f"image {name} was built for app {build.app}, from other sources than those here"
     return ""
 
 
-def _is_asked_for(build: ImageBuild, here: ImageBuild, no_build: bool, is_on_offer: bool) -> bool:
+def _is_intended(build: ImageBuild, local_build: ImageBuild, no_build: bool, is_prebuilt: bool) -> bool:
     """Returns whether the image that has the name is the one the user intends.
 
-    An image that was loaded, pulled or tagged was named deliberately. `is_on_offer` means that `fairway build` built it
+    An image that was loaded, pulled or tagged was named deliberately. `is_prebuilt` means that `fairway build` built it
     for a later deploy.
     """
-    if not build.app or (here.sources and build.sources == here.sources):
+    if not build.app or (local_build.sources and build.sources == local_build.sources):
         return True
-    return is_on_offer and (no_build or not build.sources or (bool(here.commit) and build.commit == here.commit))
+    return is_prebuilt and (
+        no_build or not build.sources or (bool(local_build.commit) and build.commit == local_build.commit)
+    )
 
 
-def _same_image(one: Image, other: Image | None) -> bool:
-    return other is not None and one.manifest_digest == other.manifest_digest
+def _same_image(image: Image, other: Image | None) -> bool:
+    return other is not None and image.manifest_digest == other.manifest_digest

@@ -29,7 +29,7 @@ from proto.objects_pb2 import Image
 class BuildPolicy(enum.Enum):
     """Selects which images a deploy builds."""
 
-    MISSING = "missing"  # what the cluster lacks
+    MISSING = "missing"  # only images that the cluster lacks
     ALWAYS = "always"
     NEVER = "never"
 
@@ -38,8 +38,8 @@ class BuildPolicy(enum.Enum):
 class _Needs:
     """Sorts the services with `build` by what their images need."""
 
-    images: dict[str, str]  # by service
-    forced: list[str] = field(default_factory=list)
+    images: dict[str, str]  # image names by service
+    forced: list[str] = field(default_factory=list)  # must be built whatever the cluster has
     missing: list[str] = field(default_factory=list)  # the cluster has no image of the name
     foreign: list[str] = field(default_factory=list)  # the cluster's image was built from other sources
 
@@ -67,30 +67,43 @@ def provide_images(
     """
     app = request.app.name
     operation = f"deploy {request.app.name}"
-    pulled_from_registry = partial(_try_pull, cluster, app, stream)
-    needs = _needs(model, request, cluster, when, builder_name, pulls, partial(pulled_from_registry, True))
-    own = {name for name in needs.images if not model.data["services"][name].get("image")}
-    local = {needs.images[name] for name in own} | set(request.image_digests)
-    wanted = [*needs.forced, *needs.missing, *needs.foreign]
-    builder = builders.find(operation, os.environ, builder_name) if wanted and when is not BuildPolicy.NEVER else None
+    try_pull = partial(_try_pull, cluster, app, stream)
+    needs = _needs(model, request, cluster, when, builder_name, pulls, partial(try_pull, True))
+    build_only_services = {name for name in needs.images if not model.data["services"][name].get("image")}
+    local_images = {needs.images[name] for name in build_only_services} | set(request.image_digests)
+    services_to_build = [*needs.forced, *needs.missing, *needs.foreign]
+    builder = (
+        builders.find(operation, os.environ, builder_name)
+        if services_to_build and when is not BuildPolicy.NEVER
+        else None
+    )
     if builder is not None:
-        pulled = [name for name in needs.missing if name not in own and pulled_from_registry(False, needs.images[name])]
-        wishes = BuildFlags(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
-        built = build(model, builder, [name for name in wanted if name not in pulled], cluster, stream, wishes, app)
-        request.image_digests.update(built)
-        return frozenset(local | set(built))
+        pulled_services = [
+            name for name in needs.missing if name not in build_only_services and try_pull(False, needs.images[name])
+        ]
+        flags = BuildFlags(builder_name, by_deploy=True, for_preview=bool(request.lifetime_ms))
+        remaining_services = [name for name in services_to_build if name not in pulled_services]
+        built_digests = build(model, builder, remaining_services, cluster, stream, flags, app)
+        request.image_digests.update(built_digests)
+        return frozenset(local_images | set(built_digests))
     if needs.foreign:
-        how = "deploy with --build" if when is BuildPolicy.NEVER else f"there is no builder here: {builders.INSTALL}"
+        advice = "deploy with --build" if when is BuildPolicy.NEVER else f"there is no builder here: {builders.INSTALL}"
         image = needs.images[needs.foreign[0]]
-        raise CommandFailed(operation, f"the cluster has the image {image} only from other sources than these; {how}")
-    missing = needs.forced if when is BuildPolicy.ALWAYS else [name for name in wanted if name in own]
+        raise CommandFailed(
+            operation, f"the cluster has the image {image} only from other sources than these; {advice}"
+        )
+    missing = (
+        needs.forced
+        if when is BuildPolicy.ALWAYS
+        else [name for name in services_to_build if name in build_only_services]
+    )
     if when is BuildPolicy.NEVER:
         for image in sorted({needs.images[name] for name in missing}):
             output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
     elif missing:
-        what = f"{', '.join(missing)} must be built, and there is no builder here"
-        raise CommandFailed(operation, f"{what}: {builders.INSTALL}, or load the image with `fairway image load`")
-    return frozenset(local)
+        problem = f"{', '.join(missing)} must be built, and there is no builder here"
+        raise CommandFailed(operation, f"{problem}: {builders.INSTALL}, or load the image with `fairway image load`")
+    return frozenset(local_images)
 
 
 def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
@@ -100,7 +113,7 @@ def plan_images(model: Model, request: control_pb2.DeployAppRequest, cluster: Cl
 
 
 def warn_of_other_options(model: Model, request: control_pb2.DeployAppRequest, cluster: Cluster) -> None:
-    """Names the services whose `args` or `target` have no effect, since their images come from another app."""
+    """Warns about services whose `args` or `target` have no effect, since their images come from another app."""
     source = request.from_release
     services = built_images(model, request.app)
     if not services:
@@ -127,7 +140,7 @@ def _needs(
     request: control_pb2.DeployAppRequest,
     cluster: Cluster,
     when: BuildPolicy,
-    named: str,
+    builder_name: str,
     pulls: bool,
     refresh: Callable[[str], bool],
 ) -> _Needs:
@@ -138,31 +151,31 @@ def _needs(
     app = request.app
     needs = _Needs(built_images(model, request.app))
     operation = f"look for the images of {app.name}"
-    never = when is BuildPolicy.NEVER
-    may_build = cache(lambda: not never and builders.find(operation, os.environ, named) is not None)
-    holdings = cache(lambda: _ClusterImages(cluster, operation, app.name))
+    never_build = when is BuildPolicy.NEVER
+    may_build = cache(lambda: not never_build and builders.find(operation, os.environ, builder_name) is not None)
+    cluster_images = cache(lambda: _ClusterImages(cluster, operation, app.name))
     choices: dict[str, Choice] = {}
     for name, image in needs.images.items():
         section = model.data["services"][name]
         policy = str(section.get("pull_policy"))
-        if when is BuildPolicy.ALWAYS or (not never and policy == "build"):
+        if when is BuildPolicy.ALWAYS or (not never_build and policy == "build"):
             needs.forced.append(name)
             continue
-        known = holdings().known(image)
+        known_images = cluster_images().known(image)
         asks_registry = section.get("image") and (pulls or policy == "always")
-        if known.named is not None and asks_registry and (not known.named.build.app or refresh(image)):
+        if known_images.named is not None and asks_registry and (not known_images.named.build.app or refresh(image)):
             continue  # the user has asked for what the registry has
         if image not in choices:
-            here = describe_build(model, name, app.name)
-            choice = choices[image] = choose(image, known, here, may_build, never)
+            local_build = describe_build(model, name, app.name)
+            choice = choices[image] = choose(image, known_images, local_build, may_build, never_build)
             if choice.warning:
                 output.warn(choice.warning)
-            if request.HasField("commit") and choice.image and is_from_other_sources(choice.image.build, here):
+            if request.HasField("commit") and choice.image and is_from_other_sources(choice.image.build, local_build):
                 request.commit.not_built = True
-        if (chosen := choices[image].image) is None:
-            (needs.missing if known.named is None else needs.foreign).append(name)
-        elif chosen.HasField("build") or chosen is not known.named:
-            request.image_digests[image] = chosen.manifest_digest
+        if (chosen_image := choices[image].image) is None:
+            (needs.missing if known_images.named is None else needs.foreign).append(name)
+        elif chosen_image.HasField("build") or chosen_image is not known_images.named:
+            request.image_digests[image] = chosen_image.manifest_digest
     return needs
 
 
@@ -184,24 +197,32 @@ class _ClusterImages:
     def known(self, reference: str) -> KnownImages:
         names = full_names(reference)
         repositories = {name.rpartition(":")[0] for name in names}
-        # In the order in which the cluster looks a name up: the app's own, its tenant's, the shared ones.
-        usable = sorted(
+        # Sort in the cluster's lookup order: the app's images, then its tenant's, then shared ones.
+        usable_images = sorted(
             (image for image in self._images if image.app in ("", self._app)),
             key=lambda image: (not image.app, not image.meta.tenant),
         )
-        digests = [image.image_digest for image in self._services if image.spec.container.image == reference]
-        running: Image | None = None
-        for digest in digests[:1]:
-            same = [image for image in usable if image.manifest_digest == digest]
-            running = next((image for image in same if image.HasField("build")), next(iter(same), None))
-        earlier = [
-            image for image in usable if image.meta.name in names or image.meta.name.partition("@")[0] in repositories
+        digests = [service.image_digest for service in self._services if service.spec.container.image == reference]
+        running_image: Image | None = None
+        if digests:
+            digest = digests[0]
+            matches = [image for image in usable_images if image.manifest_digest == digest]
+            running_image = next((image for image in matches if image.HasField("build")), next(iter(matches), None))
+        earlier_images = [
+            image
+            for image in usable_images
+            if image.meta.name in names or image.meta.name.partition("@")[0] in repositories
         ]
-        named = next((image for image in usable if image.meta.name in names), None)
-        return KnownImages(named, running, earlier, named is not None and self._is_other_preview(named.build.app))
+        named_image = next((image for image in usable_images if image.meta.name in names), None)
+        return KnownImages(
+            named_image,
+            running_image,
+            earlier_images,
+            named_image is not None and self._is_other_preview(named_image.build.app),
+        )
 
     def _is_other_preview(self, app: str) -> bool:
-        """Returns False for an app that is gone, or that the caller cannot see."""
+        """Returns whether `app` is a preview other than the deployed app. False if it is gone or not visible."""
         try:
             return app not in ("", self._app) and bool(list_releases(self._cluster, app).app.lifetime_ms)
         except CommandFailed as failure:

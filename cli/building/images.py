@@ -26,7 +26,7 @@ from proto.control_pb2 import LoadImageRequest
 from proto.objects_pb2 import ImageBuild
 
 CHUNK_BYTES = 512 << 10
-_WORDS_MAX = 2000  # characters of a failed program's error output
+_ERROR_CHARACTERS_MAX = 2000  # how much of a failed program's error output is shown
 
 
 @dataclass(frozen=True)
@@ -59,54 +59,58 @@ def build(builder: Builder, order: Order, stream: TextIO) -> str:
 def _run_builder(command: Sequence[str], order: Order, stream: TextIO) -> int:
     """Runs the builder and returns its exit code. Output goes to `stream`, live if that has a file descriptor."""
     try:
-        target: int | None = stream.fileno()
+        descriptor: int | None = stream.fileno()
     except (io.UnsupportedOperation, AttributeError):
-        target = None
+        descriptor = None
     stream.flush()
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             input=order.dockerfile.encode(),
-            stdout=subprocess.PIPE if target is None else target,
+            stdout=subprocess.PIPE if descriptor is None else descriptor,
             stderr=subprocess.STDOUT,
             env={**without_tokens(os.environ), **(order.variables or {})},
             check=False,
         )
     except OSError as error:
         raise CommandFailed(f"build {order.image}", f"{command[0]}: {error.strerror or error}") from error
-    if target is None:
-        stream.write(done.stdout.decode(errors="replace"))
-    return done.returncode
+    if descriptor is None:
+        stream.write(result.stdout.decode(errors="replace"))
+    return result.returncode
 
 
-def load(builder: Builder, order: Order, built: str, described: ImageBuild, cluster: Cluster, stream: TextIO) -> str:
+def load(
+    builder: Builder, order: Order, reference: str, build_info: ImageBuild, cluster: Cluster, stream: TextIO
+) -> str:
     """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
-    found = inspect_image(cluster, order.image, described.app)
-    if found is not None and _image_id(builder, built) == hashlib.sha256(found.config).hexdigest():
+    existing = inspect_image(cluster, order.image, build_info.app)
+    if existing is not None and _image_id(builder, reference) == hashlib.sha256(existing.config).hexdigest():
         print(f"{order.image} has not changed", file=stream)
-        digest = found.image.manifest_digest
-        _tag(cluster, digest, order.image, described)  # it may have been built for another app
+        digest = existing.image.manifest_digest
+        _tag(cluster, digest, order.image, build_info)  # it may have been built for another app
     else:
         operation = f"load the image {order.image}"
-        first = LoadImageRequest(name=order.image, build=described)
-        first.app = described.app
-        (image, *_) = image_archives.load(cluster, operation, lambda: _archive(builder, built, operation), first).images
+        first_message = LoadImageRequest(name=order.image, build=build_info)
+        first_message.app = build_info.app
+        (image, *_) = image_archives.load(
+            cluster, operation, lambda: _archive(builder, reference, operation), first_message
+        ).images
         print(f"Loaded {image.meta.name} ({humanize.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
         digest = image.manifest_digest
     for name in order.further_names:
-        _tag(cluster, digest, name, described)
+        _tag(cluster, digest, name, build_info)
     return str(digest)
 
 
-def _tag(cluster: Cluster, digest: str, name: str, described: ImageBuild) -> None:
-    cluster.ask(f"tag {name}").TagImage(control_pb2.TagImageRequest(image=digest, name=name, build=described))
+def _tag(cluster: Cluster, digest: str, name: str, build_info: ImageBuild) -> None:
+    cluster.ask(f"tag {name}").TagImage(control_pb2.TagImageRequest(image=digest, name=name, build=build_info))
 
 
-def _archive(builder: Builder, built: str, operation: str) -> Iterator[bytes]:
+def _archive(builder: Builder, reference: str, operation: str) -> Iterator[bytes]:
     """Yields the image in `docker save` format, which every builder can write."""
-    command = [builder.program, "save", built]
+    command = [builder.program, "save", reference]
     if builder.kind.value == "buildah":
-        command = [builder.program, "push", "--quiet", built, "docker-archive:/dev/stdout"]
+        command = [builder.program, "push", "--quiet", reference, "docker-archive:/dev/stdout"]
     with tempfile.TemporaryFile() as errors:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors)
         assert process.stdout is not None
@@ -118,17 +122,17 @@ def _archive(builder: Builder, built: str, operation: str) -> Iterator[bytes]:
             code = process.wait()
         if code != 0:
             errors.seek(0)
-            error_output = errors.read().decode(errors="replace").strip()[-_WORDS_MAX:]
+            error_output = errors.read().decode(errors="replace").strip()[-_ERROR_CHARACTERS_MAX:]
             raise CommandFailed(operation, f"{builder.kind.value} cannot export it: {error_output}")
 
 
-def _image_id(builder: Builder, built: str) -> str:
+def _image_id(builder: Builder, reference: str) -> str:
     """Returns the image id. It is the digest of the image's config, unless Docker stores images in containerd."""
     if not builder.is_docker:
-        return built.removeprefix("sha256:")
-    command = [builder.program, "image", "inspect", "--format", "{{.Id}}", built]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-    return done.stdout.strip().removeprefix("sha256:")
+        return reference.removeprefix("sha256:")
+    command = [builder.program, "image", "inspect", "--format", "{{.Id}}", reference]
+    result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    return result.stdout.strip().removeprefix("sha256:")
 
 
 def inspect_image(cluster: Cluster, image: str, app: str) -> control_pb2.InspectImageReply | None:

@@ -16,9 +16,9 @@ from typing import Any
 
 from cli.building.builders import Builder, Kind
 
-_CONTAINERS = (Kind.PODMAN, Kind.BUILDAH)
-_ALL = tuple(Kind)
-_SERVICE = "service:"
+_PODMAN_AND_BUILDAH = (Kind.PODMAN, Kind.BUILDAH)
+_ALL_BUILDERS = tuple(Kind)
+_SERVICE_PREFIX = "service:"
 
 
 class NotSupported(Exception):
@@ -48,8 +48,8 @@ def is_remote(context: str) -> bool:
 def needed_services(section: Mapping[str, Any]) -> Iterator[str]:
     """Yields the services whose images this build depends on."""
     for context in (section.get("additional_contexts") or {}).values():
-        if str(context).startswith(_SERVICE):
-            yield str(context).removeprefix(_SERVICE)
+        if str(context).startswith(_SERVICE_PREFIX):
+            yield str(context).removeprefix(_SERVICE_PREFIX)
 
 
 def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
@@ -70,26 +70,26 @@ def local_paths(context: str, options: Sequence[str]) -> Iterator[str]:
         yield layout[1] if layout else value
 
 
-def options_of(builder: Builder, section: Mapping[str, Any], around: BuildReferences) -> list[str]:
+def options_of(builder: Builder, section: Mapping[str, Any], references: BuildReferences) -> list[str]:
     """Returns the builder's options, without the image name and the context. Raises NotSupported."""
     options: list[str] = []
     for key, value in section.items():
-        if key in _OWN or value in (None, "", [], {}, False):
+        if key in _SPECIAL_KEYS or value in (None, "", [], {}, False):
             continue
         if key not in _KEYS:
             raise NotSupported(key, "is not supported by Fairway")
         builders, write = _KEYS[key]
         if builder.kind not in builders:
-            others = " or ".join(kind.value for kind in builders)
-            hint = f"use {others}" if builders else "leave it out"
+            supported_builders = " or ".join(kind.value for kind in builders)
+            hint = f"use {supported_builders}" if builders else "leave it out"
             raise NotSupported(key, f"is not supported by {builder.kind.value} ({hint})")
-        options += write(value, builder, around)
+        options += write(value, builder, references)
     context = str(section.get("context", "."))
     if section.get("dockerfile_inline"):
         options += ["--file", "-"]
     elif name := section.get("dockerfile"):
         options += ["--file", name if is_remote(context) else posixpath.join(context, name)]
-    if builder.kind in _CONTAINERS:  # as in Docker, earlier layers are used, and only missing images are pulled
+    if builder.kind in _PODMAN_AND_BUILDAH:  # as in Docker, earlier layers are used, and only missing images are pulled
         options += ["--layers", "--pull=always" if section.get("pull") else builder.pull_if_missing]
     elif section.get("pull"):
         options.append("--pull")
@@ -100,70 +100,70 @@ Write = Callable[[Any, Builder, BuildReferences], list[str]]
 
 
 def _flag_per_value(flag: str, text: Callable[[str], str] = str) -> Write:
-    return lambda value, _builder, _around: [word for entry in value for word in (flag, text(str(entry)))]
+    return lambda value, _builder, _references: [word for entry in value for word in (flag, text(str(entry)))]
 
 
 def _pairs(flag: str) -> Write:
     """Returns a writer of NAME=VALUE options. For a bare NAME, builders take the value from the environment."""
 
-    def write(value: Any, _builder: Builder, _around: BuildReferences) -> list[str]:
-        texts = (name if given is None else f"{name}={given}" for name, given in value.items())
+    def write(value: Any, _builder: Builder, _references: BuildReferences) -> list[str]:
+        texts = (name if setting is None else f"{name}={setting}" for name, setting in value.items())
         return [word for text in texts for word in (flag, text)]
 
     return write
 
 
 def _flag_with_value(flag: str) -> Write:
-    return lambda value, _builder, _around: [flag, str(value)]
+    return lambda value, _builder, _references: [flag, str(value)]
 
 
 def _bare_flag(flag: str) -> Write:
-    return lambda _value, _builder, _around: [flag]
+    return lambda _value, _builder, _references: [flag]
 
 
 def _equals(flag: str) -> Write:
-    return lambda value, _builder, _around: [f"{flag}={value}"]
+    return lambda value, _builder, _references: [f"{flag}={value}"]
 
 
-def _network(value: Any, builder: Builder, _around: BuildReferences) -> list[str]:
-    return [] if value == "default" and builder.kind in _CONTAINERS else ["--network", str(value)]
+def _network(value: Any, builder: Builder, _references: BuildReferences) -> list[str]:
+    return [] if value == "default" and builder.kind in _PODMAN_AND_BUILDAH else ["--network", str(value)]
 
 
-def _ulimits(value: Any, _builder: Builder, _around: BuildReferences) -> list[str]:
-    found = []
+def _ulimits(value: Any, _builder: Builder, _references: BuildReferences) -> list[str]:
+    options = []
     for name, limit in value.items():
         text = f"{limit['soft']}:{limit['hard']}" if isinstance(limit, Mapping) else str(limit)
-        found += ["--ulimit", f"{name}={text}"]
-    return found
+        options += ["--ulimit", f"{name}={text}"]
+    return options
 
 
-def _contexts(value: Any, builder: Builder, around: BuildReferences) -> list[str]:
-    found = []
+def _contexts(value: Any, builder: Builder, references: BuildReferences) -> list[str]:
+    options = []
     for name, context in value.items():
         text = str(context)
-        if text.startswith(_SERVICE):
-            image = around.images[text.removeprefix(_SERVICE)]
+        if text.startswith(_SERVICE_PREFIX):
+            image = references.images[text.removeprefix(_SERVICE_PREFIX)]
             text = f"docker-image://{image}" if builder.is_docker else f"container-image://{image}"
-        found += ["--build-context", f"{name}={text}"]
-    return found
+        options += ["--build-context", f"{name}={text}"]
+    return options
 
 
-def _secrets(value: Any, _builder: Builder, around: BuildReferences) -> list[str]:
-    found = []
+def _secrets(value: Any, _builder: Builder, references: BuildReferences) -> list[str]:
+    options = []
     for entry in value:
         source = entry["source"] if isinstance(entry, Mapping) else str(entry)
         name = (entry.get("target") if isinstance(entry, Mapping) else "") or source
-        if source not in around.secrets:
+        if source not in references.secrets:
             raise NotSupported("secrets", f"{source} is in the cluster, which does not give it out; name a file here")
-        kind, place = around.secrets[source]
-        found += ["--secret", f"id={name},{kind}={place}"]
-    return found
+        kind, location = references.secrets[source]
+        options += ["--secret", f"id={name},{kind}={location}"]
+    return options
 
 
 def _cache(flag: str) -> Write:
     """Returns a writer of cache options. Builders other than buildx support only registry caches."""
 
-    def write(value: Any, builder: Builder, _around: BuildReferences) -> list[str]:
+    def write(value: Any, builder: Builder, _references: BuildReferences) -> list[str]:
         options = []
         for entry in map(str, value):
             settings = dict(part.partition("=")[::2] for part in entry.split(",")) if "=" in entry else {}
@@ -179,22 +179,24 @@ def _cache(flag: str) -> Write:
     return write
 
 
-_OWN = frozenset({"context", "dockerfile", "dockerfile_inline", "tags", "platforms", "pull"})
+# Keys that are handled outside the table below.
+_SPECIAL_KEYS = frozenset({"context", "dockerfile", "dockerfile_inline", "tags", "platforms", "pull"})
+# Maps each key to the builders that support it and the function that writes its options.
 _KEYS: dict[str, tuple[tuple[Kind, ...], Write]] = {
-    "args": (_ALL, _pairs("--build-arg")),
-    "target": (_ALL, _flag_with_value("--target")),
-    "labels": (_ALL, _pairs("--label")),
-    "no_cache": (_ALL, _bare_flag("--no-cache")),
-    "network": (_ALL, _network),
-    "extra_hosts": (_ALL, _flag_per_value("--add-host", lambda entry: entry.replace("=", ":", 1))),
-    "shm_size": (_ALL, _flag_with_value("--shm-size")),
-    "ulimits": (_ALL, _ulimits),
-    "cache_from": (_ALL, _cache("--cache-from")),
-    "cache_to": ((Kind.BUILDX, *_CONTAINERS), _cache("--cache-to")),
-    "ssh": ((Kind.BUILDX, *_CONTAINERS), _flag_per_value("--ssh")),
-    "secrets": ((Kind.BUILDX, *_CONTAINERS), _secrets),
-    "additional_contexts": ((Kind.BUILDX, *_CONTAINERS), _contexts),
-    "isolation": ((Kind.DOCKER, *_CONTAINERS), _flag_with_value("--isolation")),
+    "args": (_ALL_BUILDERS, _pairs("--build-arg")),
+    "target": (_ALL_BUILDERS, _flag_with_value("--target")),
+    "labels": (_ALL_BUILDERS, _pairs("--label")),
+    "no_cache": (_ALL_BUILDERS, _bare_flag("--no-cache")),
+    "network": (_ALL_BUILDERS, _network),
+    "extra_hosts": (_ALL_BUILDERS, _flag_per_value("--add-host", lambda entry: entry.replace("=", ":", 1))),
+    "shm_size": (_ALL_BUILDERS, _flag_with_value("--shm-size")),
+    "ulimits": (_ALL_BUILDERS, _ulimits),
+    "cache_from": (_ALL_BUILDERS, _cache("--cache-from")),
+    "cache_to": ((Kind.BUILDX, *_PODMAN_AND_BUILDAH), _cache("--cache-to")),
+    "ssh": ((Kind.BUILDX, *_PODMAN_AND_BUILDAH), _flag_per_value("--ssh")),
+    "secrets": ((Kind.BUILDX, *_PODMAN_AND_BUILDAH), _secrets),
+    "additional_contexts": ((Kind.BUILDX, *_PODMAN_AND_BUILDAH), _contexts),
+    "isolation": ((Kind.DOCKER, *_PODMAN_AND_BUILDAH), _flag_with_value("--isolation")),
     "entitlements": ((Kind.BUILDX,), _flag_per_value("--allow")),
     "provenance": ((Kind.BUILDX,), _equals("--provenance")),
     "sbom": ((Kind.BUILDX,), _equals("--sbom")),

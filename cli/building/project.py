@@ -62,8 +62,8 @@ def _read_check(model: Model, service: str) -> Callable[[Path], None]:
     path = ("services", service, "build")
     boundary = model.findings.boundary.quiet()  # only a build reports what it reads outside the project
 
-    def check(read: Path) -> None:
-        boundary.check(read, model.findings.key(model.place(path), path), filtered=True)
+    def check(file_path: Path) -> None:
+        boundary.check(file_path, model.findings.key(model.place(path), path), filtered=True)
 
     return check
 
@@ -74,7 +74,7 @@ def build(
     services: Iterable[str],
     cluster: Cluster,
     stream: TextIO,
-    wishes: BuildFlags,
+    flags: BuildFlags,
     app: str = "",
 ) -> dict[str, str]:
     """Builds the services' images, dependencies first, and loads them into the cluster.
@@ -83,23 +83,23 @@ def build(
     """
     build_sections = sections(model)
     names = {name: image_of(model, name, app) for name in model.data["services"]}
-    surroundings = BuildReferences(_secrets(model), names)
-    ordered = list(dict.fromkeys(_dependency_order(build_sections, services)))
-    architectures = _architectures(cluster) if ordered else frozenset()
+    references = BuildReferences(_secrets(model), names)
+    build_order = list(dict.fromkeys(_dependency_order(build_sections, services)))
+    architectures = _architectures(cluster) if build_order else frozenset()
     orders: dict[str, images.Order] = {}
-    fingerprints: dict[str, str] = {}  # of the build options, including those from the command line
+    fingerprints: dict[str, str] = {}  # hashes of the build options, including those from the command line
     problems: list[tuple[tuple[str, ...], str]] = []
-    for name in ordered:
+    for name in build_order:
         section = dict(build_sections[name])
-        section["no_cache"] = section.get("no_cache") or wishes.no_cache
-        section["pull"] = section.get("pull") or wishes.pull
-        section["args"] = {**(section.get("args") or {}), **_arguments(wishes.arguments)}
+        section["no_cache"] = section.get("no_cache") or flags.no_cache
+        section["pull"] = section.get("pull") or flags.pull
+        section["args"] = {**(section.get("args") or {}), **_arguments(flags.arguments)}
         path = ("services", name, "build")
         context = str(section.get("context", "."))
         if not is_remote(context) and not Path(context).is_dir():
             problems.append(((*path, "context"), f"there is no folder {context}"))
         try:
-            options = options_of(builder, section, surroundings)
+            options = options_of(builder, section, references)
             options += platform_options(model.data["services"][name], section, architectures)
         except NotSupported as error:
             problems.append(((*path, error.key), str(error)))
@@ -119,58 +119,60 @@ def build(
             options,
             section.get("dockerfile_inline") or "",
             section.get("tags") or (),
-            _variables(model, surroundings.secrets),
+            _variables(model, references.secrets),
         )
     try:
         model.refuse(problems)
-    except ComposeRefused as refused:
-        raise CommandFailed("", str(refused)) from refused
+    except ComposeRefused as refusal:
+        raise CommandFailed("", str(refusal)) from refusal
     report_outside_reads(cluster, f"build {app or model.name}", model.findings.boundary)
-    done: list[images.Order] = []
+    finished_orders: list[images.Order] = []
     digests: dict[str, str] = {}
     for name, order in orders.items():
-        if order not in done:  # several services may have identical builds
+        if order not in finished_orders:  # several services may have identical builds
             print(f"Building {order.image} with {builder.kind.value}", file=stream)
-            described = describe_build(model, name, app or model.name)
-            described.by_deploy = wishes.by_deploy
-            described.for_preview = wishes.for_preview
-            described.options = fingerprints[name]
-            built = images.build(builder, order, stream)
-            digests[order.image] = images.load(builder, order, built, described, cluster, stream)
-            done.append(order)
+            build_info = describe_build(model, name, app or model.name)
+            build_info.by_deploy = flags.by_deploy
+            build_info.for_preview = flags.for_preview
+            build_info.options = fingerprints[name]
+            reference = images.build(builder, order, stream)
+            digests[order.image] = images.load(builder, order, reference, build_info, cluster, stream)
+            finished_orders.append(order)
     return digests
 
 
 def _dependency_order(
-    found: Mapping[str, Mapping[str, Any]], services: Iterable[str], above: Collection[str] = ()
+    build_sections: Mapping[str, Mapping[str, Any]], services: Iterable[str], ancestors: Collection[str] = ()
 ) -> Iterator[str]:
     """Yields each service after the services that its build depends on."""
     for name in services:
-        if name in found and name not in above:
-            yield from _dependency_order(found, needed_services(found[name]), {*above, name})
+        if name in build_sections and name not in ancestors:
+            yield from _dependency_order(build_sections, needed_services(build_sections[name]), {*ancestors, name})
             yield name
 
 
-def _arguments(given: Sequence[str]) -> dict[str, str | None]:
-    pairs = (text.partition("=") for text in given)
+def _arguments(assignments: Sequence[str]) -> dict[str, str | None]:
+    pairs = (text.partition("=") for text in assignments)
     return {name: value if equals else None for name, equals, value in pairs}
 
 
 def _secrets(model: Model) -> dict[str, tuple[str, str]]:
     """Returns the file or environment variable of each secret that a build can use."""
-    found = {}
+    sources = {}
     for name, secret in (model.data.get("secrets") or {}).items():
         if secret.get("file"):
-            found[name] = ("src", str(secret["file"]))
+            sources[name] = ("src", str(secret["file"]))
         elif secret.get("environment"):
-            found[name] = ("env", str(secret["environment"]))
-    return found
+            sources[name] = ("env", str(secret["environment"]))
+    return sources
 
 
 def _variables(model: Model, secrets: Mapping[str, tuple[str, str]]) -> dict[str, str]:
     """Returns the environment variables that pass secret values to the builder."""
-    found = {place: model.values.get(("secrets", name)) for name, (kind, place) in secrets.items() if kind == "env"}
-    return {place: value for place, value in found.items() if value is not None}
+    values = {
+        variable: model.values.get(("secrets", name)) for name, (kind, variable) in secrets.items() if kind == "env"
+    }
+    return {variable: value for variable, value in values.items() if value is not None}
 
 
 def _architectures(cluster: Cluster) -> frozenset[str]:
@@ -184,14 +186,19 @@ def platform_options(service: Mapping[str, Any], section: Mapping[str, Any], hos
 
     The cluster stores an image for only one platform. Raises NotSupported.
     """
-    possible = [str(name) for name in section.get("platforms") or ()]
-    wanted = str(service.get("platform") or "")
-    if not wanted and possible:
-        wanted = next((name for name in possible if name.split("/")[1:2] and name.split("/")[1] in hosts), "")
-        if not wanted:
-            have = ", ".join(sorted(hosts))
-            raise NotSupported("platforms", f"no host is one of {', '.join(possible)}; the hosts are linux/{have}")
+    allowed_platforms = [str(name) for name in section.get("platforms") or ()]
+    target_platform = str(service.get("platform") or "")
+    if not target_platform and allowed_platforms:
+        target_platform = next(
+            (name for name in allowed_platforms if name.split("/")[1:2] and name.split("/")[1] in hosts), ""
+        )
+        if not target_platform:
+            host_architectures = ", ".join(sorted(hosts))
+            raise NotSupported(
+                "platforms",
+                f"no host is one of {', '.join(allowed_platforms)}; the hosts are linux/{host_architectures}",
+            )
     local_architecture = ARCHITECTURES.get(platform.machine(), platform.machine())
-    if not wanted and hosts and local_architecture not in hosts:
-        wanted = f"linux/{min(hosts)}"
-    return ["--platform", wanted] if wanted else []
+    if not target_platform and hosts and local_architecture not in hosts:
+        target_platform = f"linux/{min(hosts)}"
+    return ["--platform", target_platform] if target_platform else []

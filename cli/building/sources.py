@@ -17,29 +17,29 @@ from cli.building.options import is_remote, needed_services
 
 FILES_MAX = 500_000
 BYTES_MAX = 8 << 30
-TEXT_BYTES_MAX = 1 << 20  # of a Dockerfile or an ignore file
+TEXT_BYTES_MAX = 1 << 20  # the most that is read of a Dockerfile or an ignore file
 _OPTIONS = ("target", "labels", "platforms")  # apart from args, no other option changes the image's content
 _COPY = re.compile(r"^[ \t]*(?:COPY|ADD)[ \t]+(.*)$", re.IGNORECASE | re.MULTILINE)
 _READS_ANYTHING = re.compile(r"--mount|^\s*#\s*escape\s*=|^\s*ONBUILD\b", re.IGNORECASE | re.MULTILINE)
 _WILDCARD = re.compile(r"\*\*/|\*\*|\*|\?|\[[^]]+\]|\\.|.", re.DOTALL)
-_AS_PATTERN = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+_WILDCARD_REGEXES = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
 
 
-class _Unknown(Exception):
+class _SourcesUnavailable(Exception):
     """Signals that some sources are missing, or that there are too many to read on every deploy."""
 
 
 def fingerprint(
-    sections: Mapping[str, Mapping[str, Any]], service: str, check: Callable[[Path], None], left_out: Collection[Path]
+    sections: Mapping[str, Mapping[str, Any]], service: str, check: Callable[[Path], None], excluded: Collection[Path]
 ) -> str:
     """Returns the fingerprint of a service's sources, or "" if they are unavailable.
 
-    `check` raises OSError for a path that may not be read. `left_out` lists the Compose files, since changes outside
+    `check` raises OSError for a path that may not be read. `excluded` lists the Compose files, since changes outside
     their `build` sections need no rebuild.
     """
     try:
-        return _Sources(sections, check, {Path(os.path.realpath(path)) for path in left_out}).of(service, ())
-    except (_Unknown, OSError, re.error):
+        return _Sources(sections, check, {Path(os.path.realpath(path)) for path in excluded}).of(service, ())
+    except (_SourcesUnavailable, OSError, re.error):
         return ""
 
 
@@ -76,8 +76,8 @@ def _read_text(path: Path) -> str:
 
 
 def _arguments(section: Mapping[str, Any]) -> dict[str, Any]:
-    given = section.get("args") or {}
-    return {name: os.environ.get(name) if value is None else value for name, value in given.items()}
+    arguments = section.get("args") or {}
+    return {name: os.environ.get(name) if value is None else value for name, value in arguments.items()}
 
 
 def _digest(parts: Sequence[Any]) -> str:
@@ -86,44 +86,45 @@ def _digest(parts: Sequence[Any]) -> str:
 
 class _Sources:
     def __init__(
-        self, sections: Mapping[str, Mapping[str, Any]], check: Callable[[Path], None], left_out: Collection[Path]
+        self, sections: Mapping[str, Mapping[str, Any]], check: Callable[[Path], None], excluded: Collection[Path]
     ) -> None:
         self._sections = sections
         self._check = check
-        self._left_out = left_out
-        self._files = 0
-        self._bytes = 0
+        self._excluded = excluded
+        self._file_count = 0
+        self._byte_count = 0
 
-    def of(self, service: str, above: Sequence[str]) -> str:
+    def of(self, service: str, ancestors: Sequence[str]) -> str:
+        """Returns the service's fingerprint. `ancestors` are the services that depend on it, to break cycles."""
         section = self._sections[service]
         context = str(section.get("context", "."))
         parts: list[Any] = [_arguments(section), *map(section.get, _OPTIONS)]
         if is_remote(context):
             parts += [context, section.get("dockerfile"), section.get("dockerfile_inline")]
         else:
-            parts += self._of_context(Path(os.path.realpath(context)), section)
-        for name, other in sorted((section.get("additional_contexts") or {}).items()):
-            folder = Path(os.path.realpath(other)) if Path(other).is_absolute() else None
-            parts += [name, self._tree(folder, _Ignored(""), None) if folder else other]
+            parts += self._context_parts(Path(os.path.realpath(context)), section)
+        for name, location in sorted((section.get("additional_contexts") or {}).items()):
+            folder = Path(os.path.realpath(location)) if Path(location).is_absolute() else None
+            parts += [name, self._hash_tree(folder, _IgnoreRules(""), None) if folder else location]
         parts += [
-            self.of(dependency, (*above, service))
+            self.of(dependency, (*ancestors, service))
             for dependency in needed_services(section)
-            if dependency in self._sections.keys() - {*above, service}
+            if dependency in self._sections.keys() - {*ancestors, service}
         ]
         return _digest(parts)
 
-    def _of_context(self, context: Path, section: Mapping[str, Any]) -> list[str]:
+    def _context_parts(self, context: Path, section: Mapping[str, Any]) -> list[str]:
         file = _find_dockerfile(context, section)
         if file is None and not section.get("dockerfile_inline"):
-            raise _Unknown
+            raise _SourcesUnavailable
         dockerfile = str(section.get("dockerfile_inline") or self._text(file))
         ignore_files = [
             *([Path(f"{file}.dockerignore")] if file else []),
             context / ".dockerignore",
             context / ".containerignore",
         ]
-        ignored = _Ignored(self._text(next((path for path in ignore_files if path.is_file()), None)))
-        return [dockerfile, self._tree(context, ignored, copied_paths(dockerfile))]
+        ignored = _IgnoreRules(self._text(next((path for path in ignore_files if path.is_file()), None)))
+        return [dockerfile, self._hash_tree(context, ignored, copied_paths(dockerfile))]
 
     def _text(self, path: Path | None) -> str:
         if path is None:
@@ -131,19 +132,19 @@ class _Sources:
         self._check(path)
         return _read_text(path)
 
-    def _tree(self, top: Path, ignored: _Ignored, copied: Collection[str] | None) -> str:
-        self._check(top)
-        if not all(os.path.lexists(top / path) for path in copied or ()):
-            raise _Unknown  # for example, the output of an earlier CI job is missing
-        if any(os.path.realpath(top / path) != str(top / path) for path in copied or ()):
+    def _hash_tree(self, root: Path, ignored: _IgnoreRules, copied: Collection[str] | None) -> str:
+        self._check(root)
+        if not all(os.path.lexists(root / path) for path in copied or ()):
+            raise _SourcesUnavailable  # for example, the output of an earlier CI job is missing
+        if any(os.path.realpath(root / path) != str(root / path) for path in copied or ()):
             copied = None  # a symlink points elsewhere in the context
         digest = hashlib.sha256()
-        for name, entry in self._walk(top, "", ignored, copied):
+        for name, entry in self._walk(root, "", ignored, copied):
             info = entry.stat(follow_symlinks=False)
-            self._files = self._files + 1
-            self._bytes = self._bytes + info.st_size
-            if self._files > FILES_MAX or self._bytes > BYTES_MAX:
-                raise _Unknown
+            self._file_count = self._file_count + 1
+            self._byte_count = self._byte_count + info.st_size
+            if self._file_count > FILES_MAX or self._byte_count > BYTES_MAX:
+                raise _SourcesUnavailable
             if stat.S_ISREG(info.st_mode):
                 with Path(entry.path).open("rb") as file:
                     content = f"{bool(info.st_mode & stat.S_IXUSR)} {hashlib.file_digest(file, 'sha256').hexdigest()}"
@@ -153,21 +154,21 @@ class _Sources:
         return digest.hexdigest()
 
     def _walk(
-        self, top: Path, within: str, ignored: _Ignored, copied: Collection[str] | None
+        self, root: Path, subfolder: str, ignored: _IgnoreRules, copied: Collection[str] | None
     ) -> Iterator[tuple[str, os.DirEntry[str]]]:
         """Yields the files that the build may read. Folders are omitted because Git does not keep empty ones."""
-        with os.scandir(top / within) as listing:
+        with os.scandir(root / subfolder) as listing:
             entries = sorted(listing, key=lambda entry: entry.name)
         for entry in entries:
-            name = posixpath.join(within, entry.name)
+            name = posixpath.join(subfolder, entry.name)
             related = (
                 path for path in copied or () if f"{name}/".startswith(f"{path}/") or path.startswith(f"{name}/")
             )
-            if entry.name == ".git" or Path(entry.path) in self._left_out or not (copied is None or any(related)):
+            if entry.name == ".git" or Path(entry.path) in self._excluded or not (copied is None or any(related)):
                 continue
             if entry.is_dir(follow_symlinks=False):
                 if ignored.has_exceptions or name not in ignored:
-                    yield from self._walk(top, name, ignored, copied)
+                    yield from self._walk(root, name, ignored, copied)
             elif name not in ignored:
                 yield name, entry
 
@@ -176,7 +177,7 @@ def copied_paths(dockerfile: str) -> set[str] | None:
     """Returns the paths that a Dockerfile reads from its context, or None if it may read any."""
     if _READS_ANYTHING.search(dockerfile):
         return None
-    found = set()
+    paths = set()
     for arguments in _COPY.findall(joined_lines(dockerfile)):
         words = arguments.split()
         if any(word.startswith("--from=") for word in words):
@@ -186,11 +187,11 @@ def copied_paths(dockerfile: str) -> set[str] | None:
             if not path or re.search(r"""[$*?\["'<\\]""", source):
                 return None
             if not is_remote(source):
-                found.add(path)
-    return found
+                paths.add(path)
+    return paths
 
 
-class _Ignored:
+class _IgnoreRules:
     """Contains the paths that a .dockerignore file leaves out (https://docs.docker.com/build/concepts/context/)."""
 
     def __init__(self, text: str) -> None:
@@ -205,8 +206,10 @@ class _Ignored:
 def _pattern(line: str) -> re.Pattern[str]:
     """Compiles a .dockerignore rule. A rule that matches a folder also matches its contents."""
 
-    def translated(part: str) -> str:
-        return _AS_PATTERN.get(part) or (part if part.startswith("[") and len(part) > 1 else re.escape(part[-1]))
+    def to_regex(token: str) -> str:
+        return _WILDCARD_REGEXES.get(token) or (
+            token if token.startswith("[") and len(token) > 1 else re.escape(token[-1])
+        )
 
-    parts = _WILDCARD.findall(posixpath.normpath(line).lstrip("/"))
-    return re.compile("".join(map(translated, parts)) + "(?:/.*)?", re.DOTALL)
+    tokens = _WILDCARD.findall(posixpath.normpath(line).lstrip("/"))
+    return re.compile("".join(map(to_regex, tokens)) + "(?:/.*)?", re.DOTALL)

@@ -18,7 +18,7 @@ from proto.process import durable
 from proto.rules.metadata import CA_REPLACED, EXPIRED, REVOKED
 
 JOIN_PORT_DEFAULT = 7445
-_JOIN_PORT = "join-port"  # a file in the context's folder, written if the cluster does not use the default port
+_JOIN_PORT_FILE = "join-port"  # in the context's folder, written if the cluster does not use the default port
 
 Pem = dict[str, bytes]
 
@@ -27,7 +27,7 @@ def remember_join_port(folder: Path, name: str, port: int) -> None:
     if port and port != _join_port(folder, name):
         with contextlib.suppress(CommandFailed, OSError):
             contexts.require_renewable(folder, name)
-            durable.write(folder / name / _JOIN_PORT, b"%d\n" % port)
+            durable.write(folder / name / _JOIN_PORT_FILE, b"%d\n" % port)
 
 
 def renew_certificate(folder: Path, name: str, pem: Pem, channel: grpc.Channel) -> Pem:
@@ -57,20 +57,20 @@ def exchange_certificate(folder: Path, name: str, pem: Pem, hosts: Sequence[str]
         request = ExchangeRequest(certificate_request_pem=_request_pem(pem), old_certificate_pem=pem["certificate"])
         ticket = Ticket(addresses=addresses, ca_sha256=fingerprints(pem["ca"])[-1])
         credential = exchange.exchange("", ticket, request).reply.credential
-    except exchange.ExchangeRefused as refused:
-        if refused.reply.code not in (CA_REPLACED, REVOKED, EXPIRED):
+    except exchange.ExchangeRefused as refusal:
+        if refusal.reply.code not in (CA_REPLACED, REVOKED, EXPIRED):
             return pem
-        raise CommandFailed(f"context {name}", f"{refused}; {expiry.WAY_BACK}", EXIT_FAILED) from None
+        raise CommandFailed(f"context {name}", f"{refusal}; {expiry.WAY_BACK}", EXIT_FAILED) from None
     except (CommandFailed, ValueError):
         return pem
     return _adopt_certificate(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)
 
 
 def _adopt_certificate(folder: Path, name: str, pem: Pem, certificate_pem: bytes, ca_pem: bytes) -> Pem:
-    new = {**pem, "certificate": certificate_pem, "ca": ca_pem}
+    new_pem = {**pem, "certificate": certificate_pem, "ca": ca_pem}
     with contextlib.suppress(CommandFailed):  # a read-only context uses it for this command only
-        contexts.renew_pem(folder, name, new, pem)
-    return new
+        contexts.renew_pem(folder, name, new_pem, pem)
+    return new_pem
 
 
 def _request_pem(pem: Pem) -> bytes:
@@ -81,6 +81,6 @@ def _request_pem(pem: Pem) -> bytes:
 
 def _join_port(folder: Path, name: str) -> int:
     with contextlib.suppress(OSError, ValueError):
-        if 0 < (port := int((folder / name / _JOIN_PORT).read_bytes())) < 1 << 16:
+        if 0 < (port := int((folder / name / _JOIN_PORT_FILE).read_bytes())) < 1 << 16:
             return port
     return JOIN_PORT_DEFAULT

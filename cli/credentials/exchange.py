@@ -36,6 +36,8 @@ _LENGTH_BYTES = 4
 
 @dataclass(frozen=True)
 class Answer:
+    """Holds a voter's successful reply, and the addresses at which to reach the API."""
+
     reply: ExchangeReply
     addresses: list[str]  # API addresses as host:port, starting with the voter that answered
 
@@ -54,12 +56,14 @@ class Answer:
 
 
 class ExchangeRefused(CommandFailed):
+    """Reports that a voter rejected the request. `reply` has the reason and its code."""
+
     def __init__(self, operation: str, reply: ExchangeReply) -> None:
         super().__init__(operation, reply.error)
         self.reply = reply
 
 
-class _Unusable(Exception):
+class _AddressUnusable(Exception):
     """Reports that one address gave no usable answer."""
 
     def __init__(self, reason: str, *, transient: bool = False, exit_code: int = EXIT_UNREACHABLE) -> None:
@@ -84,22 +88,22 @@ def exchange(operation: str, ticket: Ticket, request: ExchangeRequest, *, patien
     If `patient`, it retries while the cluster is busy or electing a leader. The request may arrive more than once.
     """
     deadline_s = time.monotonic() + RETRY_SECONDS_MAX * patient
-    failures: dict[str, _Unusable] = {}
+    failures: dict[str, _AddressUnusable] = {}
     while True:
         for address in ticket.addresses:
-            place = host_port_text(address.host, address.join_port)
-            if place in failures and not failures[place].transient:
+            endpoint = host_port_text(address.host, address.join_port)
+            if endpoint in failures and not failures[endpoint].transient:
                 continue
             try:
                 reply = _send_request(address, ticket.ca_sha256, request)
-            except _Unusable as failure:
-                failures[place] = failure
+            except _AddressUnusable as failure:
+                failures[endpoint] = failure
                 continue
             if reply.error:
                 raise ExchangeRefused(operation, reply)
             return Answer(reply, _api_addresses(address, ticket, reply.credential.voters))
         if time.monotonic() >= deadline_s or not any(error.transient for error in failures.values()):
-            reasons = "; ".join(f"{place} {failure}" for place, failure in failures.items())
+            reasons = "; ".join(f"{endpoint} {failure}" for endpoint, failure in failures.items())
             exit_code = max((error.exit_code for error in failures.values()), default=EXIT_FAILED)
             raise CommandFailed(operation, reasons or "no address is known", exit_code)
         time.sleep(RETRY_PAUSE_SECONDS * random.SystemRandom().uniform(0.5, 1.5))
@@ -117,24 +121,24 @@ def parse_address(name: str, text: str) -> VoterAddress:
 
 def with_addresses(ticket: Ticket, name: str, texts: Iterable[str]) -> Ticket:
     """Returns a copy of the ticket, with its addresses replaced if any are given."""
-    changed = deepcopy(ticket)
-    if given := [parse_address(name, text) for text in texts]:
-        del changed.addresses[:]
-        for address in given:
-            changed.addresses.extend(ticket.addresses[:1] or [VoterAddress()])
-            changed.addresses[-1].MergeFrom(address)
-    return changed
+    new_ticket = deepcopy(ticket)
+    if addresses := [parse_address(name, text) for text in texts]:
+        del new_ticket.addresses[:]
+        for address in addresses:
+            new_ticket.addresses.extend(ticket.addresses[:1] or [VoterAddress()])
+            new_ticket.addresses[-1].MergeFrom(address)
+    return new_ticket
 
 
-def _api_addresses(answered: VoterAddress, ticket: Ticket, voters: Iterable[VoterAddress]) -> list[str]:
+def _api_addresses(responder: VoterAddress, ticket: Ticket, voters: Iterable[VoterAddress]) -> list[str]:
     """Returns the API addresses to try, starting with the one that answered.
 
     Behind NAT or a DNS name, the voters' own addresses come last. Otherwise they replace the ticket's, which may be
     stale.
     """
-    current = list(voters)
-    others = current if answered in current else [*ticket.addresses, *current]
-    return list(dict.fromkeys(api_place(address) for address in (answered, *others)))
+    current_voters = list(voters)
+    fallbacks = current_voters if responder in current_voters else [*ticket.addresses, *current_voters]
+    return list(dict.fromkeys(api_place(address) for address in (responder, *fallbacks)))
 
 
 def api_place(address: VoterAddress) -> str:
@@ -143,33 +147,33 @@ def api_place(address: VoterAddress) -> str:
 
 def _send_request(address: VoterAddress, ca_sha256: bytes, request: ExchangeRequest) -> ExchangeReply:
     try:
-        plain = _dial(address.host, address.join_port)
+        tcp_socket = _dial(address.host, address.join_port)
     except (OSError, UnicodeError) as error:
-        raise _Unusable(f"does not answer ({getattr(error, 'strerror', '') or error})") from None
+        raise _AddressUnusable(f"does not answer ({getattr(error, 'strerror', '') or error})") from None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # `_verify` checks the server before the request is sent.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     try:
-        with closing(plain):
-            plain.settimeout(GREETING_SECONDS_MAX)
-            with closing(_wrap_tls(context, plain)) as secure:
-                _verify(_receive(secure, JoinGreeting), secure.getpeercert(binary_form=True) or b"", ca_sha256)
-                secure.settimeout(REPLY_SECONDS_MAX)
+        with closing(tcp_socket):
+            tcp_socket.settimeout(GREETING_SECONDS_MAX)
+            with closing(_wrap_tls(context, tcp_socket)) as tls_socket:
+                _verify(_receive(tls_socket, JoinGreeting), tls_socket.getpeercert(binary_form=True) or b"", ca_sha256)
+                tls_socket.settimeout(REPLY_SECONDS_MAX)
                 data = JoinRequest(exchange=request).SerializeToString()
-                secure.sendall(len(data).to_bytes(_LENGTH_BYTES) + data)
-                reply = _receive(secure, JoinReply)
+                tls_socket.sendall(len(data).to_bytes(_LENGTH_BYTES) + data)
+                reply = _receive(tls_socket, JoinReply)
     except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError):
-        raise _Unusable("closed the connection", transient=True) from None
+        raise _AddressUnusable("closed the connection", transient=True) from None
     except TimeoutError:
-        raise _Unusable("did not answer in time", transient=True) from None
+        raise _AddressUnusable("did not answer in time", transient=True) from None
     except (OSError, ValueError, DecodeError):
-        raise _Unusable("is not the join port of a voter") from None
+        raise _AddressUnusable("is not the join port of a voter") from None
     if not reply.HasField("exchange"):
-        raise _Unusable("runs a version of Fairway without accounts; upgrade it", exit_code=EXIT_FAILED)
+        raise _AddressUnusable("runs a version of Fairway without accounts; upgrade it", exit_code=EXIT_FAILED)
     if reply.exchange.try_again:
-        raise _Unusable(f"says: {reply.exchange.error}", transient=True)
+        raise _AddressUnusable(f"says: {reply.exchange.error}", transient=True)
     return reply.exchange
 
 
@@ -177,13 +181,13 @@ def _dial(host: str, port: int) -> socket.socket:
     return socket.create_connection((host, port), timeout=CONNECT_SECONDS_MAX)
 
 
-def _wrap_tls(context: ssl.SSLContext, plain: socket.socket) -> ssl.SSLSocket:
-    return context.wrap_socket(plain)
+def _wrap_tls(context: ssl.SSLContext, tcp_socket: socket.socket) -> ssl.SSLSocket:
+    return context.wrap_socket(tcp_socket)
 
 
 def _verify(greeting: JoinGreeting, leaf_der: bytes, ca_sha256: bytes) -> None:
     if not (cas := verified_cas(greeting, [ca_sha256])):
-        raise _Unusable("belongs to another cluster (its CA has another fingerprint)", exit_code=EXIT_FAILED)
+        raise _AddressUnusable("belongs to another cluster (its CA has another fingerprint)", exit_code=EXIT_FAILED)
     leaf = x509.load_der_x509_certificate(leaf_der)
     uris = []
     if issuer_among(leaf, cas) is not None:
@@ -191,22 +195,22 @@ def _verify(greeting: JoinGreeting, leaf_der: bytes, ca_sha256: bytes) -> None:
         if API_NAME in names.get_values_for_type(x509.DNSName):
             uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     if not any(re.fullmatch(r"fairway://\w+/node/\w+", uri) for uri in uris):
-        raise _Unusable("did not prove to be a voter of the cluster", exit_code=EXIT_FAILED)
+        raise _AddressUnusable("did not prove to be a voter of the cluster", exit_code=EXIT_FAILED)
     if not leaf.not_valid_before_utc.timestamp() <= time.time_ns() / 1e9 <= leaf.not_valid_after_utc.timestamp():
-        raise _Unusable("has a certificate that is not valid now; check this machine's clock")
+        raise _AddressUnusable("has a certificate that is not valid now; check this machine's clock")
 
 
-def _receive(secure: ssl.SSLSocket, kind: type[M]) -> M:
-    size_bytes = int.from_bytes(_receive_exactly(secure, _LENGTH_BYTES))
+def _receive(tls_socket: ssl.SSLSocket, kind: type[M]) -> M:
+    size_bytes = int.from_bytes(_receive_exactly(tls_socket, _LENGTH_BYTES))
     if size_bytes > FRAME_BYTES_MAX:
         raise ValueError("the frame is too large")
-    return kind.FromString(_receive_exactly(secure, size_bytes))
+    return kind.FromString(_receive_exactly(tls_socket, size_bytes))
 
 
-def _receive_exactly(secure: ssl.SSLSocket, size_bytes: int) -> bytes:
+def _receive_exactly(tls_socket: ssl.SSLSocket, size_bytes: int) -> bytes:
     received = b""
     while len(received) < size_bytes:
-        if not (data := secure.recv(size_bytes - len(received))):
+        if not (data := tls_socket.recv(size_bytes - len(received))):
             raise ConnectionResetError
         received += data
     return received

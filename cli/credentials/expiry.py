@@ -62,10 +62,10 @@ class Validity:
         )
 
 
-def of_context(known: contexts.Contexts, context: contexts.Context) -> Validity | None:
+def of_context(stored_contexts: contexts.Contexts, context: contexts.Context) -> Validity | None:
     """Returns the validity period of the context's certificate, or None if it has no readable one."""
     try:
-        return None if context.is_ssh else Validity.of(contexts.read_pem(known, context)["certificate"])
+        return None if context.is_ssh else Validity.of(contexts.read_pem(stored_contexts, context)["certificate"])
     except CommandFailed:
         return None
 

@@ -23,24 +23,25 @@ RENEW_SECONDS_MAX = 5.0
 
 
 def question(pem: Mapping[str, bytes]) -> GetContextRequest:
+    """Returns the GetContext request, which tells the voter what certificate and CA the context has."""
     return GetContextRequest(certificate_pem=pem["certificate"], ca_sha256=hashlib.sha256(pem["ca"]).digest())
 
 
 def refresh(
-    folder: Path, name: str, used: Mapping[str, bytes], address: str, reply: GetContextReply, control: ControlStub
+    folder: Path, name: str, used_pem: Mapping[str, bytes], address: str, reply: GetContextReply, control: ControlStub
 ) -> None:
     """Updates the stored context from the reply of the voter at `address`.
 
-    `used` holds the PEM data of that connection. A failure is at most a warning, since the next command tries again.
+    `used_pem` holds that connection's PEM data. A failure is at most a warning, since the next command tries again.
     """
     try:
         with contextlib.suppress(CommandFailed):
-            contexts.learn_addresses(folder, name, used, address, reply.voter_addresses)
+            contexts.learn_addresses(folder, name, used_pem, address, reply.voter_addresses)
         if reply.ca_pem:
-            contexts.renew_pem(folder, name, {"ca": reply.ca_pem}, used)
+            contexts.renew_pem(folder, name, {"ca": reply.ca_pem}, used_pem)
         if reply.renewal_due:
             contexts.require_renewable(folder, name)  # before the cluster records a new key
-            contexts.renew_pem(folder, name, _renew_credentials(name, control), used)
+            contexts.renew_pem(folder, name, _renew_credentials(name, control), used_pem)
     except CommandFailed as failure:
         ends_unix_ms = reply.certificate_expires_unix_ms
         if reply.ca_pem:

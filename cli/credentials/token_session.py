@@ -18,11 +18,13 @@ REUSE_SECONDS_MAX = 30
 
 
 def with_addresses_of(environment: Mapping[str, str], ticket: Ticket) -> Ticket:
-    given = environment.get(ADDRESS_VARIABLE, "").replace(",", " ").split()
-    return exchange.with_addresses(ticket, ADDRESS_VARIABLE, given)
+    addresses = environment.get(ADDRESS_VARIABLE, "").replace(",", " ").split()
+    return exchange.with_addresses(ticket, ADDRESS_VARIABLE, addresses)
 
 
 class TokenSession:
+    """Exchanges a token for certificates, and renews them as new connections need them."""
+
     variable = "FAIRWAY_TOKEN"
     kind = tickets.TOKEN
 
@@ -40,7 +42,7 @@ class TokenSession:
         self._ticket = with_addresses_of(environment, ticket)
         self._key = keys.new_private_key()
         self._answer: exchange.Answer | None = None
-        self._answered_s = 0.0
+        self._renewed_s = 0.0
         self._lock = threading.Lock()
 
     @property
@@ -52,7 +54,7 @@ class TokenSession:
         """Returns the addresses and PEM data for a new connection. Raises CommandFailed."""
         with self._lock:
             now_s = time.time_ns() / 1e9  # unlike the monotonic clock, it runs while a laptop sleeps
-            age_s = abs(now_s - self._answered_s)
+            age_s = abs(now_s - self._renewed_s)
             usable = not outdated and self._answer is not None and age_s < self._answer.reply.credential.valid_ms / 1000
             if not usable or age_s > REUSE_SECONDS_MAX:
                 try:
@@ -76,7 +78,7 @@ class TokenSession:
         self._answer = self._exchange(ticket, patient)
         if is_first and (notice := self._answer.reply.credential.expiry_notice):
             output.warn(f"{notice}; ask an admin for the new secret from `fairway auth token renew`")
-        self._answered_s = now_s
+        self._renewed_s = now_s
 
     def _exchange(self, ticket: Ticket, patient: bool) -> exchange.Answer:
         return exchange.redeem(self.variable, ticket, self._key, patient=patient)

@@ -8,7 +8,7 @@ from typing import Any
 
 from cli.printing.humanize import exact_duration
 
-Part = dict[str, Any]
+Part = dict[str, Any]  # a JSON object from Docker's API, or a mapping in a Compose file
 
 
 @dataclass(frozen=True)
@@ -16,7 +16,7 @@ class Copy:
     """Describes data to copy into a volume. `command` writes it to standard output as a tar archive."""
 
     volume: str
-    what: str  # "the volume shop_data on old-1"
+    what: str  # a description, such as "the volume shop_data on old-1"
     command: str
 
 
@@ -25,7 +25,7 @@ class App:
     """Holds an app's Compose sections and migration steps. `files` are written next to the Compose file."""
 
     name: str
-    origin: str  # "the stack shop"
+    origin: str  # a description, such as "the stack shop"
     services: dict[str, Part] = field(default_factory=dict)
     networks: dict[str, Part] = field(default_factory=dict)
     volumes: dict[str, Part] = field(default_factory=dict)
@@ -34,12 +34,12 @@ class App:
     files: dict[str, bytes] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)  # secret values extracted from the services' settings
     preparations: dict[str, list[str]] = field(default_factory=dict)  # commands by purpose, run before the stop
-    stops: list[str] = field(default_factory=list)  # commands
+    stops: list[str] = field(default_factory=list)  # commands that stop the old app
     copies: list[Copy] = field(default_factory=list)
     folders: dict[str, str] = field(default_factory=dict)  # "HOST:PATH" -> the volume that replaces the folder
     starts_again: list[str] = field(default_factory=list)  # commands that undo `stops`
     removals: list[str] = field(default_factory=list)  # commands that remove the old app after the migration
-    needs: set[str] = field(default_factory=set)  # apps that are deployed first
+    needs: set[str] = field(default_factory=set)  # apps that must be deployed first
     notes: list[str] = field(default_factory=list)
 
     def note(self, text: str) -> None:
@@ -47,8 +47,8 @@ class App:
         if text not in self.notes:
             self.notes.append(text)
 
-    def prepare(self, why: str, command: str) -> None:
-        commands = self.preparations.setdefault(why, [])
+    def prepare(self, purpose: str, command: str) -> None:
+        commands = self.preparations.setdefault(purpose, [])
         if command not in commands:
             commands.append(command)
 
@@ -58,9 +58,9 @@ def name_of(text: str) -> str:
     return re.sub(r"[^a-z0-9_-]+", "-", text.lower()).strip("-_")[:63].rstrip("-_") or "app"
 
 
-def put(part: Part, **entries: Any) -> None:
-    """Adds the non-empty entries to `part`. Empty values are Docker's defaults."""
-    part.update({name: value for name, value in entries.items() if value not in (None, "", [], {}, 0, False)})
+def put(mapping: Part, **entries: Any) -> None:
+    """Adds the non-empty entries to `mapping`. Empty values are Docker's defaults."""
+    mapping.update({name: value for name, value in entries.items() if value not in (None, "", [], {}, 0, False)})
 
 
 def escaped(text: str) -> str:

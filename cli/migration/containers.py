@@ -24,13 +24,14 @@ _PREFIXES = (_LABEL, "desktop.docker.io/")
 _SHM_BYTES = 64 << 20
 _SECRET_PATH = re.compile(r"/run/secrets/([A-Za-z0-9][A-Za-z0-9._-]*)")
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
-_EXPECTED: dict[str, tuple[Any, ...]] = {  # HostConfig values that Docker sets by default
+_HOST_CONFIG_DEFAULTS: dict[str, tuple[Any, ...]] = {  # HostConfig values that Docker sets by default
     "IpcMode": ("private", "shareable"),
     "Runtime": ("runc",),
     "CgroupnsMode": ("host", "private"),
     "ConsoleSize": ([0, 0],),
 }
-_READ = """Binds Mounts LogConfig NetworkMode PortBindings RestartPolicy AutoRemove CapAdd CapDrop Dns DnsOptions
+# The HostConfig keys that are handled here. Any other one that is set gets a note.
+_KEYS = """Binds Mounts LogConfig NetworkMode PortBindings RestartPolicy AutoRemove CapAdd CapDrop Dns DnsOptions
 DnsSearch ExtraHosts GroupAdd OomScoreAdj PidMode Privileged ReadonlyRootfs SecurityOpt ShmSize Memory NanoCpus
 MemoryReservation MemorySwap PidsLimit Ulimits Init Sysctls Tmpfs Devices MaskedPaths ReadonlyPaths VolumesFrom Links
 CpusetCpus CpuShares UsernsMode ContainerIDFile"""
@@ -49,8 +50,8 @@ class Host:
 
     @classmethod
     def read(cls, docker: Docker) -> Host:
-        listed = docker.get("/containers/json", all="true", filters=f'{{"label": ["{PROJECT}"]}}') or []
-        containers = [found for summary in listed if (found := docker.get(f"/containers/{summary['Id']}/json"))]
+        summaries = docker.get("/containers/json", all="true", filters=f'{{"label": ["{PROJECT}"]}}') or []
+        containers = [details for summary in summaries if (details := docker.get(f"/containers/{summary['Id']}/json"))]
         images = {
             image: docker.get(f"/images/{image}/json") or {}
             for image in {container["Image"] for container in containers}
@@ -67,22 +68,22 @@ class Host:
 
 def apps_of(host: Host, digests: bool = False) -> list[App]:
     """Returns the apps sorted by name, with a note for each stopped service. `digests` pins images by digest."""
-    reading = _Reading(host, digests)
+    converter = _Converter(host, digests)
     by_service: dict[tuple[str, str], list[Part]] = {}
     for container in sorted(host.containers, key=lambda container: str(container["Name"])):
         labels = container["Config"]["Labels"]
         if labels.get(f"{_LABEL}oneoff", "False") != "True" and f"{_LABEL}service" in labels:
             by_service.setdefault((labels[PROJECT], labels[f"{_LABEL}service"]), []).append(container)
     for (project, service), containers in sorted(by_service.items()):
-        reading.service(project, service, containers)
-    return [reading.apps[name] for name in sorted(reading.apps) if reading.apps[name].services]
+        converter.service(project, service, containers)
+    return [converter.apps[name] for name in sorted(converter.apps) if converter.apps[name].services]
 
 
-class _Reading:
+class _Converter:
     def __init__(self, host: Host, digests: bool) -> None:
         self._host = host
         self._digests = digests
-        self._place = mounts.DataHost(host.name, True, host.files_here)
+        self._data_host = mounts.DataHost(host.name, True, host.files_here)
         self._network_by_name = {network["Name"]: network for network in host.networks}
         self._drivers = volumes.drivers(host.volumes)
         self._volumes = Parts()
@@ -110,69 +111,71 @@ class _Reading:
             if not commands:
                 commands.append(f"docker {verb}")
             commands[0] += f" {' '.join(names)}"
-        self._origin(app, first["Config"]["Labels"])
+        self._note_compose_file(app, first["Config"]["Labels"])
         config = first["Config"]
         settings = first["HostConfig"]
         image = (self._host.images.get(first["Image"]) or {}).get("Config") or {}
         from_registry = (self._host.images.get(first["Image"]) or {}).get("RepoDigests") or []
         digest = from_registry[0].partition("@")[2] if from_registry and self._digests else ""
-        part: Part = {"image": image_of(config["Image"], digest=digest)}
+        compose_service: Part = {"image": image_of(config["Image"], digest=digest)}
         name = first["Name"].lstrip("/")
         if len(running) == 1 and name != key and not re.fullmatch(rf".*[-_]{re.escape(service)}[-_]\d+", name):
-            part["container_name"] = name
-        app.services[key] = part
-        self._process(app, key, part, config, image, first["Id"])
-        self._settings(app, key, part, settings)
-        self._mounts(app, key, part, first, image)
-        self._copied_secrets(app, part, first)
-        self._attach(app, key, part, first, service)
+            compose_service["container_name"] = name
+        app.services[key] = compose_service
+        self._add_process_settings(app, key, compose_service, config, image, first["Id"])
+        self._add_host_settings(app, key, compose_service, settings)
+        self._add_mounts(app, key, compose_service, first, image)
+        self._add_copied_secrets(app, compose_service, first)
+        self._add_networks(app, key, compose_service, first, service)
         published = settings.get("PortBindings") or {}
         exposed = sorted(set(config.get("ExposedPorts") or {}) - set(image.get("ExposedPorts") or {}) - set(published))
-        put(part, ports=_ports(published), expose=[port.removesuffix("/tcp") for port in exposed])
-        put(part, depends_on=_dependencies(config["Labels"].get(f"{_LABEL}depends_on", "")))
-        put(part, restart=_restart(app, key, settings.get("RestartPolicy") or {}))
-        put(part, deploy=_deploy(settings, len(running)))
+        put(compose_service, ports=_ports(published), expose=[port.removesuffix("/tcp") for port in exposed])
+        put(compose_service, depends_on=_dependencies(config["Labels"].get(f"{_LABEL}depends_on", "")))
+        put(compose_service, restart=_restart(app, key, settings.get("RestartPolicy") or {}))
+        put(compose_service, deploy=_deploy(settings, len(running)))
         if not from_registry:
-            app.prepare("Images that no registry has", f"docker save {part['image']} | fairway image load -")
+            app.prepare("Images that no registry has", f"docker save {compose_service['image']} | fairway image load -")
 
-    def _origin(self, app: App, labels: Part) -> None:
+    def _note_compose_file(self, app: App, labels: Part) -> None:
         if files := labels.get(f"{_LABEL}project.config_files"):
             app.note(
                 f"The project's own Compose file is {files.replace(',', ', ')}. `fairway deploy` reads it too. If you "
                 "still have it, prefer it: it has the comments, variables and builds that containers cannot show."
             )
 
-    def _process(self, app: App, key: str, part: Part, config: Part, image: Part, identifier: str) -> None:
+    def _add_process_settings(
+        self, app: App, key: str, compose_service: Part, config: Part, image: Part, identifier: str
+    ) -> None:
         """Adds the process settings that differ from the image's defaults."""
 
-        def own(name: str) -> Any:
+        def overridden(name: str) -> Any:
             return config.get(name) if config.get(name) != image.get(name) else None
 
         labels = {
             name: value for name, value in config["Labels"].items() if (image.get("Labels") or {}).get(name) != value
         }
         hostname = config.get("Hostname") or ""
-        entrypoint = own("Entrypoint")
+        entrypoint = overridden("Entrypoint")
         put(
-            part,
+            compose_service,
             entrypoint=arguments(app, key, entrypoint),
-            command=arguments(app, key, config.get("Cmd") if entrypoint else own("Cmd")),
+            command=arguments(app, key, config.get("Cmd") if entrypoint else overridden("Cmd")),
             environment=environment(app, key, set(config.get("Env") or ()) - set(image.get("Env") or ())),
-            user=own("User"),
-            working_dir=own("WorkingDir"),
+            user=overridden("User"),
+            working_dir=overridden("WorkingDir"),
             hostname=escaped(hostname) if not identifier.startswith(hostname) and hostname != self._host.name else None,
             domainname=config.get("Domainname"),
             tty=config.get("Tty"),
             stdin_open=config.get("OpenStdin"),
-            stop_signal=own("StopSignal") if config.get("StopSignal") != "SIGTERM" else None,
+            stop_signal=overridden("StopSignal") if config.get("StopSignal") != "SIGTERM" else None,
             stop_grace_period=duration((config.get("StopTimeout") or 0) * 1_000_000_000),
-            healthcheck=healthcheck(own("Healthcheck")),
+            healthcheck=healthcheck(overridden("Healthcheck")),
             labels={name: escaped(value) for name, value in without_namespaces(labels, _PREFIXES).items()},
         )
 
-    def _settings(self, app: App, key: str, part: Part, settings: Part) -> None:
+    def _add_host_settings(self, app: App, key: str, compose_service: Part, settings: Part) -> None:
         put(
-            part,
+            compose_service,
             privileged=settings.get("Privileged"),
             read_only=settings.get("ReadonlyRootfs"),
             init=settings.get("Init"),
@@ -199,41 +202,45 @@ class _Reading:
             mounts.allow(app, f"device {shlex.quote(device['PathOnHost'])} --app {app.name}/{key}")
         if settings.get("Privileged"):
             mounts.allow(app, f"privileged {app.name}/{key}")
-        left = {name: value for name, value in settings.items() if value not in _EXPECTED.get(name, ())}
-        unknown(app, key, left, _READ.split())
+        non_default_settings = {
+            name: value for name, value in settings.items() if value not in _HOST_CONFIG_DEFAULTS.get(name, ())
+        }
+        unknown(app, key, non_default_settings, _KEYS.split())
         if settings.get("Links"):
             app.note(f"{key} has `links`, which are not needed: services of an app reach each other by name.")
 
-    def _mounts(self, app: App, key: str, part: Part, container: Part, image: Part) -> None:
+    def _add_mounts(self, app: App, key: str, compose_service: Part, container: Part, image: Part) -> None:
         for target, options in sorted((container["HostConfig"].get("Tmpfs") or {}).items()):
-            part.setdefault("tmpfs", []).append(f"{target}:{options}" if options else target)
+            compose_service.setdefault("tmpfs", []).append(f"{target}:{options}" if options else target)
         for mount in sorted(container.get("Mounts") or (), key=lambda mount: str(mount["Destination"])):
             source = mount.get("Source") or ""
             target = mount["Destination"]
             read_only = not mount.get("RW", True)
             if mount["Type"] == "bind" and target.startswith("/run/secrets/"):
-                self._secret(app, part, source, target)
+                self._add_secret(app, compose_service, source, target)
             elif mount["Type"] == "bind":
-                mounts.bind(app, key, part, (source, target, read_only), self._place, str)
+                mounts.bind(app, key, compose_service, (source, target, read_only), self._data_host, str)
             elif mount["Type"] == "tmpfs":
-                mounts.add_tmpfs(part, target, 0, 0)
+                mounts.add_tmpfs(compose_service, target, 0, 0)
             elif mount["Type"] != "volume":
                 app.note(f"{key} mounts {source or target} as {mount['Type']}, which Fairway does not support.")
             elif _ANONYMOUS.fullmatch(mount["Name"]):
                 if target not in (image.get("Volumes") or {}):
-                    part.setdefault("volumes", []).append(escaped(target))
+                    compose_service.setdefault("volumes", []).append(escaped(target))
                 app.note(
                     f"{key} has an anonymous volume at {target}, which starts empty. To keep the data, give it a name."
                 )
             else:
-                self._volume(app, part, mount, read_only)
+                self._add_volume(app, compose_service, mount, read_only)
 
-    def _volume(self, app: App, part: Part, mount: Part, read_only: bool) -> None:
+    def _add_volume(self, app: App, compose_service: Part, mount: Part, read_only: bool) -> None:
         name = mount["Name"]
         driver = self._drivers.get(name, (mount.get("Driver") or "", {}))
         remote = volumes.remote(app, *driver)
         volume = self._volumes.define(app, name, app.volumes, remote or {})
-        part.setdefault("volumes", []).append(mounts.named_volume(volume, mount["Destination"], read_only, False))
+        compose_service.setdefault("volumes", []).append(
+            mounts.named_volume(volume, mount["Destination"], read_only, False)
+        )
         if (
             remote is None
             and self._volumes.owner(name) == app.name
@@ -242,40 +249,40 @@ class _Reading:
             command = volumes.archive_of(app, name, *driver)
             app.copies.append(Copy(volume, f"the volume {name} on {self._host.name}", command))
 
-    def _secret(self, app: App, part: Part, source: str, target: str) -> None:
+    def _add_secret(self, app: App, compose_service: Part, source: str, target: str) -> None:
         key = posixpath.basename(target)
         full_name = f"{app.name}_{key}"
         app.secrets[key] = {"external": True, "name": full_name}
-        part.setdefault("secrets", []).append(key)
+        compose_service.setdefault("secrets", []).append(key)
         app.prepare("Secrets", f"fairway secret create {full_name} {shlex.quote(source)}")
 
-    def _copied_secrets(self, app: App, part: Part, container: Part) -> None:
+    def _add_copied_secrets(self, app: App, compose_service: Part, container: Part) -> None:
         """Adds the secrets that Compose copied into the container from variables.
 
         They are not mounts, so they can only be found through references to /run/secrets.
         """
         config = container["Config"]
         texts = [*(config.get("Env") or ()), *(config.get("Cmd") or ()), *(config.get("Entrypoint") or ())]
-        mounted = {mount["Destination"] for mount in container.get("Mounts") or ()}
+        mount_targets = {mount["Destination"] for mount in container.get("Mounts") or ()}
         for name in sorted({name for text in texts for name in _SECRET_PATH.findall(text)}):
-            if f"/run/secrets/{name}" in mounted or name in part.get("secrets", ()):
+            if f"/run/secrets/{name}" in mount_targets or name in compose_service.get("secrets", ()):
                 continue
             full_name = f"{app.name}_{name}"
             app.secrets[name] = {"external": True, "name": full_name}
-            part.setdefault("secrets", []).append(name)
+            compose_service.setdefault("secrets", []).append(name)
             if any(f" {full_name} " in command for command in app.preparations.get("Secrets", ())):
                 continue
-            read = f"docker exec {shlex.quote(container['Name'].lstrip('/'))} cat /run/secrets/{name}"
-            app.prepare("Secrets", f"{read} | fairway secret create {full_name} -")
+            read_command = f"docker exec {shlex.quote(container['Name'].lstrip('/'))} cat /run/secrets/{name}"
+            app.prepare("Secrets", f"{read_command} | fairway secret create {full_name} -")
             app.note(
                 "Compose copies some secrets into containers, where only their use shows. Check in the original file "
                 "which other services have them."
             )
 
-    def _attach(self, app: App, key: str, part: Part, container: Part, service: str) -> None:
+    def _add_networks(self, app: App, key: str, compose_service: Part, container: Part, service: str) -> None:
         mode = container["HostConfig"].get("NetworkMode") or ""
         if mode in ("host", "none"):
-            part["network_mode"] = mode
+            compose_service["network_mode"] = mode
             if mode == "host":
                 mounts.allow(app, f"host-network {app.name}/{key}")
             return
@@ -285,7 +292,7 @@ class _Reading:
             )
             return
         default_aliases = {key, service, container["Id"][:12], container["Name"].lstrip("/")}
-        attached: dict[str, Part] = {}
+        attachments: dict[str, Part] = {}
         for name, endpoint in sorted(container["NetworkSettings"]["Networks"].items()):
             network = self._network_by_name.get(name) or {}
             definition: Part = {}
@@ -295,30 +302,30 @@ class _Reading:
                 labels=without_namespaces(network.get("Labels"), _PREFIXES),
             )
             network_key = "default" if name == "bridge" else self._networks.define(app, name, app.networks, definition)
-            attached[network_key] = {
+            attachments[network_key] = {
                 "aliases": [name for name in endpoint.get("Aliases") or () if name not in default_aliases]
             }
             if (endpoint.get("IPAMConfig") or {}).get("IPv4Address"):
                 app.note(f"{key} had the fixed address {endpoint['IPAddress']}. Use its name instead.")
-        attached = {name: entry if entry["aliases"] else {} for name, entry in attached.items()}
-        if attached.keys() != {"default"} or any(attached.values()):
-            put(part, networks=attached if any(attached.values()) else list(attached))
+        attachments = {name: entry if entry["aliases"] else {} for name, entry in attachments.items()}
+        if attachments.keys() != {"default"} or any(attachments.values()):
+            put(compose_service, networks=attachments if any(attachments.values()) else list(attachments))
         if app.networks.get("default") == {}:
             del app.networks["default"]
 
 
 def _ports(bindings: Part) -> list[str]:
     """Converts Docker's port bindings, keyed like `80/tcp`, to Compose's short form."""
-    found = []
-    for port, places in sorted(bindings.items(), key=lambda binding: int(binding[0].partition("/")[0])):
+    ports = []
+    for port, host_bindings in sorted(bindings.items(), key=lambda binding: int(binding[0].partition("/")[0])):
         target, _, protocol = port.partition("/")
-        for place in places or ():
-            address = place.get("HostIp") or ""
+        for host_binding in host_bindings or ():
+            address = host_binding.get("HostIp") or ""
             address = f"[{address}]" if ":" in address else address
-            address = "" if address in ("", "0.0.0.0", "[::]") else f"{address}:"  # noqa: S104 - it is read
-            published = f"{place.get('HostPort') or ''}:" if address or place.get("HostPort") else ""
-            found.append(f"{address}{published}{target}" + (f"/{protocol}" if protocol != "tcp" else ""))
-    return list(dict.fromkeys(found))
+            address = "" if address in ("", "0.0.0.0", "[::]") else f"{address}:"  # noqa: S104 - nothing is bound
+            published = f"{host_binding.get('HostPort') or ''}:" if address or host_binding.get("HostPort") else ""
+            ports.append(f"{address}{published}{target}" + (f"/{protocol}" if protocol != "tcp" else ""))
+    return list(dict.fromkeys(ports))
 
 
 def _dependencies(label: str) -> list[str] | dict[str, Part]:

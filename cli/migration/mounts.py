@@ -16,14 +16,18 @@ from cli.migration.app import App, Copy, Part, escaped, name_of, put
 
 DOCKER_SOCKETS = frozenset({"/var/run/docker.sock", "/run/docker.sock"})
 # System paths stay bind mounts: a container that mounts one wants it from whichever host it runs on.
-_OF_HOSTS = re.compile(
+_SYSTEM_PATHS = re.compile(
     r"/|/(proc|sys|dev|boot|run|var/run|lib/modules|var/log|var/lib/docker|usr/share/(zoneinfo|ca-certificates)|"
     r"etc/(localtime|timezone|ssl|pki|passwd|group|hostname|machine-id|os-release|resolv\.conf))(/.*)?"
 )
-_ALLOWED = re.compile(r"/etc/(localtime|timezone)|/usr/share/(zoneinfo|ca-certificates)|/etc/(ssl|pki)(/.*)?")
-_PRIVATE = re.compile(r"\.(key|pem|p12|pfx|jks)$|passw|secret|token|credential|id_(rsa|ed25519|ecdsa)", re.IGNORECASE)
-_FILE = re.compile(r"[^/]*[^/.]\.(?!d$)[A-Za-z][A-Za-z0-9]{0,9}")
-_VAGUE = frozenset({"data", "_data", "config", "conf", "db", "files", "storage", "volume", "volumes", "app", "var"})
+_ALLOWED_READ_ONLY = re.compile(r"/etc/(localtime|timezone)|/usr/share/(zoneinfo|ca-certificates)|/etc/(ssl|pki)(/.*)?")
+_SECRET_FILE_NAME = re.compile(
+    r"\.(key|pem|p12|pfx|jks)$|passw|secret|token|credential|id_(rsa|ed25519|ecdsa)", re.IGNORECASE
+)
+_FILE_NAME = re.compile(r"[^/]*[^/.]\.(?!d$)[A-Za-z][A-Za-z0-9]{0,9}")
+_GENERIC_NAMES = frozenset(
+    {"data", "_data", "config", "conf", "db", "files", "storage", "volume", "volumes", "app", "var"}
+)
 
 
 @dataclass(frozen=True)
@@ -44,13 +48,15 @@ class DataHost:
                 return Path(path).is_file()
             except OSError:
                 pass
-        return _FILE.fullmatch(posixpath.basename(path)) is not None
+        return _FILE_NAME.fullmatch(posixpath.basename(path)) is not None
 
 
 Archive = Callable[[str], str]  # wraps a tar command so that it runs once the folder is no longer in use
 
 
-def bind(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: DataHost, archive: Archive) -> None:
+def bind(
+    app: App, service: str, compose_service: Part, mount: tuple[str, str, bool], data_host: DataHost, archive: Archive
+) -> None:
     """Converts a bind mount, given as (source, target, read-only), and adds it to the service."""
     source, target, read_only = mount
     if source.rstrip("/") in DOCKER_SOCKETS:
@@ -59,84 +65,84 @@ def bind(app: App, service: str, part: Part, mount: tuple[str, str, bool], place
             "services by name in a proxy's own configuration; `fairway ps`, `logs`, `stats` and `exec` inspect tasks."
         )
         return
-    if _OF_HOSTS.fullmatch(source):
-        part.setdefault("volumes", []).append(_short(source, target, read_only))
-        if not (read_only and _ALLOWED.fullmatch(source)):
-            how = " --read-only" if read_only else ""
-            allow(app, f"mount {shlex.quote(source)} --app {app.name}/{service}{how}")
+    if _SYSTEM_PATHS.fullmatch(source):
+        compose_service.setdefault("volumes", []).append(_short_form(source, target, read_only))
+        if not (read_only and _ALLOWED_READ_ONLY.fullmatch(source)):
+            flag = " --read-only" if read_only else ""
+            allow(app, f"mount {shlex.quote(source)} --app {app.name}/{service}{flag}")
         return
-    if place.is_file(source):
-        _file(app, service, part, mount, place)
+    if data_host.is_file(source):
+        _add_file(app, service, compose_service, mount, data_host)
         return
-    key = _volume_for(app, service, source, place)
-    part.setdefault("volumes", []).append(_short(key, target, read_only))
+    key = _volume_for(app, service, source, data_host)
+    compose_service.setdefault("volumes", []).append(_short_form(key, target, read_only))
     if key not in app.volumes:
         app.volumes[key] = {}
         command = archive(f"tar -C {shlex.quote(source)} -c .")
-        app.copies.append(Copy(key, f"the folder {source} on {place.host}", place.run(command)))
+        app.copies.append(Copy(key, f"the folder {source} on {data_host.host}", data_host.run(command)))
 
 
-def allow(app: App, what: str) -> None:
+def allow(app: App, arguments: str) -> None:
     """Adds a command of `fairway allow` to the plan."""
-    app.prepare("Permissions on the hosts", f"fairway allow {what}")
+    app.prepare("Permissions on the hosts", f"fairway allow {arguments}")
 
 
-def _file(app: App, service: str, part: Part, mount: tuple[str, str, bool], place: DataHost) -> None:
+def _add_file(app: App, service: str, compose_service: Part, mount: tuple[str, str, bool], data_host: DataHost) -> None:
     source, target, read_only = mount
     name = posixpath.basename(source)
     key = name_of(name.partition(".")[0] or name)
     if not read_only:
         app.note(f"{service} can no longer write to {target}: if it has to, use a volume for the folder.")
-    if _PRIVATE.search(name):
+    if _SECRET_FILE_NAME.search(name):
         full_name = f"{app.name}_{key}"
         app.secrets[key] = {"external": True, "name": full_name}
-        part.setdefault("secrets", []).append({"source": key, "target": target})
-        app.prepare("Secrets", f"{place.run(f'cat {shlex.quote(source)}')} | fairway secret create {full_name} -")
+        compose_service.setdefault("secrets", []).append({"source": key, "target": target})
+        app.prepare("Secrets", f"{data_host.run(f'cat {shlex.quote(source)}')} | fairway secret create {full_name} -")
         return
-    taken = {config.get("file"): other for other, config in app.configs.items()}
-    key = taken.get(f"./{name}") or _free(app, key)
+    key_by_file = {config.get("file"): config_key for config_key, config in app.configs.items()}
+    key = key_by_file.get(f"./{name}") or _unused_config_key(app, key)
     app.configs[key] = {"file": f"./{name}"}
-    part.setdefault("configs", []).append({"source": key, "target": target})
-    app.prepare("Files that containers read", f"{place.run(f'cat {shlex.quote(source)}')} > {shlex.quote(name)}")
+    compose_service.setdefault("configs", []).append({"source": key, "target": target})
+    app.prepare("Files that containers read", f"{data_host.run(f'cat {shlex.quote(source)}')} > {shlex.quote(name)}")
 
 
-def _free(app: App, key: str) -> str:
+def _unused_config_key(app: App, key: str) -> str:
     number = 1
-    while (found := key if number == 1 else f"{key}-{number}") in app.configs:
+    while (candidate := key if number == 1 else f"{key}-{number}") in app.configs:
         number += 1
-    return found
+    return candidate
 
 
-def _volume_for(app: App, service: str, source: str, place: DataHost) -> str:
+def _volume_for(app: App, service: str, source: str, data_host: DataHost) -> str:
     """Returns the volume name for a folder. The same folder on the same host always gets the same name."""
-    if found := app.folders.get(f"{place.host}:{source}"):
-        return found
-    last = name_of(posixpath.basename(source.rstrip("/")))
-    wanted = f"{service}-{last.strip('_')}" if last in _VAGUE else last
+    if existing_name := app.folders.get(f"{data_host.host}:{source}"):
+        return existing_name
+    folder_name = name_of(posixpath.basename(source.rstrip("/")))
+    base_name = f"{service}-{folder_name.strip('_')}" if folder_name in _GENERIC_NAMES else folder_name
     number = 1
-    while (key := wanted if number == 1 else f"{wanted}-{number}") in app.volumes:
+    while (key := base_name if number == 1 else f"{base_name}-{number}") in app.volumes:
         number += 1
-    app.folders[f"{place.host}:{source}"] = key
+    app.folders[f"{data_host.host}:{source}"] = key
     return key
 
 
-def _short(source: str, target: str, read_only: bool) -> str:
+def _short_form(source: str, target: str, read_only: bool) -> str:
     return escaped(f"{source}:{target}{':ro' if read_only else ''}")
 
 
-def add_tmpfs(part: Part, target: str, size_bytes: int, mode: int) -> None:
+def add_tmpfs(compose_service: Part, target: str, size_bytes: int, mode: int) -> None:
     """Adds a tmpfs mount, in the long form if it has a size or mode."""
     if not size_bytes and not mode:
-        part.setdefault("tmpfs", []).append(target)
+        compose_service.setdefault("tmpfs", []).append(target)
         return
     tmpfs: Part = {}
     put(tmpfs, size=size_bytes, mode=mode)
-    part.setdefault("volumes", []).append({"type": "tmpfs", "target": target, "tmpfs": tmpfs})
+    compose_service.setdefault("volumes", []).append({"type": "tmpfs", "target": target, "tmpfs": tmpfs})
 
 
 def named_volume(source: str, target: str, read_only: bool, no_copy: bool) -> str | Part:
     if not no_copy:
-        return _short(source, target, read_only)
-    part: Part = {"type": "volume", "source": source, "target": target}
-    put(part, read_only=read_only)
-    return part | {"volume": {"nocopy": True}}
+        return _short_form(source, target, read_only)
+    mount: Part = {"type": "volume", "source": source, "target": target}
+    put(mount, read_only=read_only)
+    return mount | {"volume": {"nocopy": True}}

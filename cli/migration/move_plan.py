@@ -9,12 +9,12 @@ from cli.migration.app import App
 FILE = "MOVE.md"
 
 
-def page(app: App, where: str, hidden: bool) -> str:
-    """Returns the plan to run on the host `where`. `hidden` means that `app.variables` are not written to `.env`."""
+def page(app: App, host: str, hidden: bool) -> str:
+    """Returns the plan to run on the host `host`. `hidden` means that `app.variables` are not written to `.env`."""
     lines = [
         f"# Move {app.name} to Fairway",
         "",
-        f"`compose.yaml` describes {app.origin} as it was running on {where}. Nothing has been changed there yet. Run "
+        f"`compose.yaml` describes {app.origin} as it was running on {host}. Nothing has been changed there yet. Run "
         "these commands there as root, in this folder, with a context for the new cluster (`fairway context ls`).",
         "",
         "## Before",
@@ -23,8 +23,8 @@ def page(app: App, where: str, hidden: bool) -> str:
         *(_needs(app)),
         *(_variables(app, hidden)),
     ]
-    for why, commands in app.preparations.items():
-        lines += ["", f"{why}:", "", *_commands(commands)]
+    for purpose, commands in app.preparations.items():
+        lines += ["", f"{purpose}:", "", *_commands(commands)]
     lines += ["", "Check what the deploy will do:", "", *_commands(["fairway plan compose.yaml"])]
     lines += [
         "",
@@ -35,8 +35,13 @@ def page(app: App, where: str, hidden: bool) -> str:
         *_commands(app.stops),
     ]
     for copy in app.copies:
-        importing = f"fairway volume import {app.name}/{copy.volume}"
-        lines += ["", f"{copy.what[0].upper()}{copy.what[1:]}:", "", *_commands([f"{copy.command} |\n  {importing}"])]
+        import_command = f"fairway volume import {app.name}/{copy.volume}"
+        lines += [
+            "",
+            f"{copy.what[0].upper()}{copy.what[1:]}:",
+            "",
+            *_commands([f"{copy.command} |\n  {import_command}"]),
+        ]
     lines += ["", "Start the new app:", "", *_commands(["fairway deploy compose.yaml"])]
     lines += [
         "",

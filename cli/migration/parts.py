@@ -18,15 +18,16 @@ class Parts:
     labels: dict[str, Mapping[str, str]] = field(default_factory=dict)
 
     def used(self, name: str, app: str, labels: Mapping[str, str] | None = None) -> None:
+        """Records that `app` uses the resource."""
         self.users.setdefault(name, set()).add(app)
         self.labels.setdefault(name, labels or {})
 
     def owner(self, name: str) -> str:
         """Returns the app that defines the resource: the one that created it, or else its first user by name."""
-        made_by = next((self.labels[name][key] for key in NAMESPACES if key in self.labels.get(name, {})), "")
+        creator = next((self.labels[name][key] for key in NAMESPACES if key in self.labels.get(name, {})), "")
         users = self.users.get(name, set())
-        if made_by and name_of(made_by) in users:
-            return name_of(made_by)
+        if creator and name_of(creator) in users:
+            return name_of(creator)
         return next((user for user in sorted(users) if name.startswith(f"{user}_")), min(users, default=""))
 
     def key(self, name: str, app: str) -> str:
@@ -34,7 +35,7 @@ class Parts:
         owner = self.owner(name)
         return name_of(name.removeprefix(f"{owner}_")) if owner == app else name_of(name)
 
-    def define(self, app: App, name: str, section: dict[str, Part], own: Part) -> str:
+    def define(self, app: App, name: str, section: dict[str, Part], definition: Part) -> str:
         """Adds the resource to `section`, as external if another app owns it, and returns its key."""
         key = self.key(name, app.name)
         owner = self.owner(name)
@@ -43,7 +44,7 @@ class Parts:
             app.needs.add(owner)
         else:
             shared = len(self.users.get(name, ())) > 1 and name != f"{owner}_{key}"
-            section[key] = {**({"name": name} if shared else {}), **own}
+            section[key] = {**({"name": name} if shared else {}), **definition}
         return key
 
 

@@ -16,32 +16,32 @@ def image_of(image: str, as_typed: str = "", *, digest: str = "") -> str:
 
     The digest that Docker added is dropped, unless the name has no tag.
     """
-    name, at, own_digest = (as_typed or image).partition("@")
+    name, at, existing_digest = (as_typed or image).partition("@")
     if at and ":" not in name.rpartition("/")[2]:
-        return f"{name}@{own_digest}"
+        return f"{name}@{existing_digest}"
     return f"{name}@{digest}" if digest else name
 
 
-def healthcheck(given: Part | None) -> Part | None:
-    if not given or not (given.get("Test") or any(given.values())):
+def healthcheck(config: Part | None) -> Part | None:
+    if not config or not (config.get("Test") or any(config.values())):
         return None
-    test = given.get("Test") or []
+    test = config.get("Test") or []
     if test[:1] == ["NONE"]:
         return {"disable": True}
-    found: Part = {}
+    section: Part = {}
     if test[:1] == ["CMD-SHELL"] and len(test) == 2:
-        found["test"] = escaped(test[1])
+        section["test"] = escaped(test[1])
     elif test:
-        found["test"] = [escaped(word) for word in test]
+        section["test"] = [escaped(word) for word in test]
     put(
-        found,
-        interval=duration(given.get("Interval")),
-        timeout=duration(given.get("Timeout")),
-        retries=given.get("Retries"),
-        start_period=duration(given.get("StartPeriod")),
-        start_interval=duration(given.get("StartInterval")),
+        section,
+        interval=duration(config.get("Interval")),
+        timeout=duration(config.get("Timeout")),
+        retries=config.get("Retries"),
+        start_period=duration(config.get("StartPeriod")),
+        start_interval=duration(config.get("StartInterval")),
     )
-    return found
+    return section
 
 
 def logging(app: App, service: str, driver: Part | None) -> Part | None:
@@ -66,24 +66,24 @@ def logging(app: App, service: str, driver: Part | None) -> Part | None:
     return {"driver": name} | ({"options": options} if options else {})
 
 
-def ulimits(given: list[Part] | None) -> dict[str, int | Part]:
+def ulimits(limits: list[Part] | None) -> dict[str, int | Part]:
     return {
         limit["Name"]: limit["Hard"]
         if limit["Soft"] == limit["Hard"]
         else {"soft": limit["Soft"], "hard": limit["Hard"]}
-        for limit in given or ()
+        for limit in limits or ()
     }
 
 
-def unknown(app: App, service: str, given: Part, known: Collection[str]) -> None:
-    """Adds a note for every non-empty setting that is not in `known`, and so is not migrated."""
-    for name, value in given.items():
-        if name not in known and value not in (None, "", [], {}, 0, False):
+def unknown(app: App, service: str, settings: Part, handled_keys: Collection[str]) -> None:
+    """Adds a note for every non-empty setting that is not in `handled_keys`, and so is not migrated."""
+    for name, value in settings.items():
+        if name not in handled_keys and value not in (None, "", [], {}, 0, False):
             app.note(f"Docker's setting {name} ({json.dumps(value)[:80]}) of {service} is not carried over.")
 
 
-def check_templates(app: App, service: str, given: Part) -> None:
-    mounts = given.get("Mounts") or ()
+def check_templates(app: App, service: str, container: Part) -> None:
+    mounts = container.get("Mounts") or ()
     paths = [*(mount["Target"] for mount in mounts), *(mount["Source"] for mount in mounts if mount["Type"] == "bind")]
     if any(map(placeholders_in, paths)):
         app.note(f"{service} has Swarm templates in the paths of mounts, which Fairway does not fill in.")

@@ -22,7 +22,9 @@ from cli.migration.swarm_deploy import PREFIXES, deploy_of, ports_of
 from spec.templates import placeholders_in
 
 STACK = "com.docker.stack.namespace"
-_WAITING = "while docker ps -q -f {} | grep -q .; do sleep 1; done; "  # waits until no container matches the filter
+_WAIT_UNTIL_STOPPED = (
+    "while docker ps -q -f {} | grep -q .; do sleep 1; done; "  # waits until no container matches the filter
+)
 _CONTAINER_KEYS = """Image Labels Command Args Hostname Env Dir User Groups TTY OpenStdin ReadOnly Mounts StopSignal
 StopGracePeriod Healthcheck Hosts DNSConfig Secrets Configs Isolation Init Sysctls CapabilityAdd CapabilityDrop Ulimits
 Privileges"""
@@ -40,7 +42,7 @@ class Swarm:
     networks: list[Part]
     configs: list[Part]
     images: list[Part]
-    volumes: Part  # of this host
+    volumes: Part  # only the queried host's
 
     @classmethod
     def read(cls, docker: Docker) -> Swarm | None:
@@ -57,18 +59,18 @@ class Swarm:
 
 def apps_of(swarm: Swarm, digests: bool = False) -> list[App]:
     """Returns the apps sorted by name. `digests` pins images by digest."""
-    reading = _Reading(swarm, digests)
+    converter = _Converter(swarm, digests)
     for service in sorted(swarm.services, key=lambda service: str(service["Spec"]["Name"])):
-        reading.service(service)
-    return [reading.apps[name] for name in sorted(reading.apps)]
+        converter.service(service)
+    return [converter.apps[name] for name in sorted(converter.apps)]
 
 
-class _Reading:
+class _Converter:
     def __init__(self, swarm: Swarm, digests: bool) -> None:
         self._swarm = swarm
         self._digests = digests
         self._hosts = {node["ID"]: node["Description"]["Hostname"] for node in swarm.nodes}
-        self._here = swarm.info["Swarm"]["NodeID"]
+        self._local_node_id = swarm.info["Swarm"]["NodeID"]
         self._network_names = {network["Id"]: network for network in swarm.networks}
         self._configs = {config["ID"]: config["Spec"] for config in swarm.configs}
         self._registry_images = {
@@ -78,7 +80,7 @@ class _Reading:
         self._drivers = volumes.drivers(swarm.volumes)
         self._volumes = Parts()
         self._networks = Parts()
-        self._mentioned = _texts(swarm)
+        self._mentioned_words = _words_in_settings(swarm)
         self.apps: dict[str, App] = {}
         for service in swarm.services:
             app = self._app_name(service["Spec"])
@@ -114,25 +116,25 @@ class _Reading:
             return
         digest = container["Image"].partition("@")[2] if self._digests else ""
         as_typed = (spec.get("Labels") or {}).get("com.docker.stack.image", "")
-        part: Part = {"image": image_of(container["Image"], as_typed, digest=digest)}
-        app.services[key] = part
-        self._container(app, key, part, container)
-        self._mounts(app, key, part, service)
-        self._files(app, key, part, service)
-        self._attach(app, key, part, spec)
-        put(part, ports=ports_of(service))
-        put(part, logging=logging(app, key, task.get("LogDriver")))
-        put(part, deploy=deploy_of(app, key, spec, self._swarm.nodes))
+        compose_service: Part = {"image": image_of(container["Image"], as_typed, digest=digest)}
+        app.services[key] = compose_service
+        self._add_container_settings(app, key, compose_service, container)
+        self._add_mounts(app, key, compose_service, service)
+        self._add_configs_and_secrets(app, key, compose_service, service)
+        self._add_networks(app, key, compose_service, spec)
+        put(compose_service, ports=ports_of(service))
+        put(compose_service, logging=logging(app, key, task.get("LogDriver")))
+        put(compose_service, deploy=deploy_of(app, key, spec, self._swarm.nodes))
         unknown(app, key, task, _TASK_KEYS.split())
         unknown(app, key, container, _CONTAINER_KEYS.split())
         check_templates(app, key, container)
-        self._image(app, part["image"].partition("@")[0], service)
+        self._add_image_transfer(app, compose_service["image"].partition("@")[0], service)
         self._add_lifecycle_commands(app, spec)
 
-    def _container(self, app: App, key: str, part: Part, container: Part) -> None:
+    def _add_container_settings(self, app: App, key: str, compose_service: Part, container: Part) -> None:
         dns = container.get("DNSConfig") or {}
         put(
-            part,
+            compose_service,
             entrypoint=arguments(app, key, container.get("Command")),
             command=arguments(app, key, container.get("Args")),
             environment=environment(app, key, container.get("Env") or ()),
@@ -162,19 +164,19 @@ class _Reading:
         if any((container.get("Privileges") or {}).values()):
             app.note(f"{key} has SELinux or Windows credential settings, which Fairway does not support.")
 
-    def _place(self, service: Part) -> tuple[mounts.DataHost, list[str]]:
+    def _data_host(self, service: Part) -> tuple[mounts.DataHost, list[str]]:
         """Returns the host of the first running task, and the names of the service's other hosts."""
         tasks = [task for task in self._swarm.tasks if task["ServiceID"] == service["ID"] and task.get("NodeID")]
         tasks.sort(key=lambda task: (task["Status"]["State"] != "running", task.get("Slot", 0), task["NodeID"]))
         running = [task for task in tasks if task["Status"]["State"] == "running"] or tasks[:1]
-        nodes = list(dict.fromkeys(task["NodeID"] for task in running)) or [self._here]
+        nodes = list(dict.fromkeys(task["NodeID"] for task in running)) or [self._local_node_id]
         names = [self._hosts.get(node, node) for node in nodes]
-        return mounts.DataHost(names[0], nodes[0] == self._here, readable=False), names[1:]
+        return mounts.DataHost(names[0], nodes[0] == self._local_node_id, readable=False), names[1:]
 
-    def _mounts(self, app: App, key: str, part: Part, service: Part) -> None:
-        place, others = self._place(service)
+    def _add_mounts(self, app: App, key: str, compose_service: Part, service: Part) -> None:
+        data_host, other_hosts = self._data_host(service)
         name = service["Spec"]["Name"]
-        waiting = _WAITING.format(f"label=com.docker.swarm.service.name={name}")
+        wait_command = _WAIT_UNTIL_STOPPED.format(f"label=com.docker.swarm.service.name={name}")
         global_service = "Global" in service["Spec"]["Mode"]
         for mount in service["Spec"]["TaskTemplate"]["ContainerSpec"].get("Mounts") or ():
             source = mount.get("Source") or ""
@@ -182,13 +184,15 @@ class _Reading:
             read_only = bool(mount.get("ReadOnly"))
             if mount["Type"] == "tmpfs":
                 options = mount.get("TmpfsOptions") or {}
-                mounts.add_tmpfs(part, target, options.get("SizeBytes") or 0, options.get("Mode") or 0)
+                mounts.add_tmpfs(compose_service, target, options.get("SizeBytes") or 0, options.get("Mode") or 0)
             elif mount["Type"] == "bind":
-                mounts.bind(app, key, part, (source, target, read_only), place, lambda tar: waiting + tar)
+                mounts.bind(
+                    app, key, compose_service, (source, target, read_only), data_host, lambda tar: wait_command + tar
+                )
             elif mount["Type"] != "volume":
                 app.note(f"{key} mounts {source or target} as {mount['Type']}, which Fairway does not support.")
             elif not source:
-                part.setdefault("volumes", []).append(escaped(target))
+                compose_service.setdefault("volumes", []).append(escaped(target))
             else:
                 options = mount.get("VolumeOptions") or {}
                 driver_config = options.get("DriverConfig") or {}
@@ -197,7 +201,9 @@ class _Reading:
                 remote = volumes.remote(app, *driver)
                 volume = self._volumes.define(app, source, app.volumes, remote or {})
                 no_copy = bool(options.get("NoCopy"))
-                part.setdefault("volumes", []).append(mounts.named_volume(volume, target, read_only, no_copy))
+                compose_service.setdefault("volumes", []).append(
+                    mounts.named_volume(volume, target, read_only, no_copy)
+                )
                 if placeholders_in(source):
                     app.volumes[volume] = {"name": escaped(source), **(remote or {})}
                     app.note(
@@ -205,36 +211,36 @@ class _Reading:
                         "you need the data, load it with `fairway volume import`."
                     )
                 elif remote is None:
-                    self._copy(app, (key, volume, source), driver, place, others, global_service)
+                    self._add_copy(app, (key, volume, source), driver, data_host, other_hosts, global_service)
 
-    def _copy(
+    def _add_copy(
         self,
         app: App,
         names: tuple[str, str, str],
         driver: tuple[str, Mapping[str, str]],
-        place: mounts.DataHost,
-        others: list[str],
-        everywhere: bool,
+        data_host: mounts.DataHost,
+        other_hosts: list[str],
+        is_global: bool,
     ) -> None:
         key, volume, source = names
         if self._volumes.owner(source) != app.name or any(copy.volume == volume for copy in app.copies):
             return
-        if everywhere:
+        if is_global:
             app.note(
                 f"{key} runs on every host and has a separate volume {source} on each. The new ones start empty. If "
                 "you need the data, copy it into the running tasks with `fairway cp`."
             )
             return
-        waiting = _WAITING.format(f"volume={source}")
-        command = place.run(waiting + volumes.archive_of(app, source, *driver))
-        app.copies.append(Copy(volume, f"the volume {source} on {place.host}", command))
-        if others:
+        wait_command = _WAIT_UNTIL_STOPPED.format(f"volume={source}")
+        command = data_host.run(wait_command + volumes.archive_of(app, source, *driver))
+        app.copies.append(Copy(volume, f"the volume {source} on {data_host.host}", command))
+        if other_hosts:
             app.note(
-                f"{key} runs on {', '.join([place.host, *others])}, and each of them has its own volume {source}. Here "
-                f"it is one volume on one host, with the data from {place.host}."
+                f"{key} runs on {', '.join([data_host.host, *other_hosts])}, and each of them has its own volume "
+                f"{source}. Here it is one volume on one host, with the data from {data_host.host}."
             )
 
-    def _files(self, app: App, key: str, part: Part, service: Part) -> None:
+    def _add_configs_and_secrets(self, app: App, key: str, compose_service: Part, service: Part) -> None:
         container = service["Spec"]["TaskTemplate"]["ContainerSpec"]
         for reference in container.get("Configs") or ():
             if reference.get("File") is None:
@@ -242,37 +248,37 @@ class _Reading:
                     f"{key} uses the config {reference['ConfigName']} as a credential, which Fairway does not support."
                 )
                 continue
-            name = _own_key(app.name, reference["ConfigName"])
+            name = _without_app_prefix(app.name, reference["ConfigName"])
             text = base64.b64decode((self._configs.get(reference["ConfigID"]) or {}).get("Data") or "")
             file = _file_name(name, reference["File"]["Name"])
             if app.files.get(file, text) != text:
                 file = name
             app.files[file] = text
             app.configs[name] = {"file": f"./{file}"}
-            part.setdefault("configs", []).append(_file_mount_entry(name, reference["File"], f"/{name}"))
+            compose_service.setdefault("configs", []).append(_file_mount_entry(name, reference["File"], f"/{name}"))
             if (self._configs.get(reference["ConfigID"]) or {}).get("Templating"):
                 app.note(f"The config {name} is a Swarm template. Replace the placeholders with their values.")
-        place, _ = self._place(service)
+        data_host, _ = self._data_host(service)
         for reference in container.get("Secrets") or ():
-            name = _own_key(app.name, reference["SecretName"])
+            name = _without_app_prefix(app.name, reference["SecretName"])
             full_name = reference["SecretName"]
             app.secrets[name] = {"external": True} | ({"name": full_name} if name != full_name else {})
             target: Part = reference.get("File") or {"Name": name}
-            part.setdefault("secrets", []).append(_file_mount_entry(name, target, name))
+            compose_service.setdefault("secrets", []).append(_file_mount_entry(name, target, name))
             path = posixpath.join("/run/secrets", target["Name"])
             find_container = (
                 f"docker ps -q -f label=com.docker.swarm.service.name={service['Spec']['Name']} | head -n 1"
             )
-            read = place.run(f'docker exec "$({find_container})" cat {shlex.quote(path)}')
+            read_command = data_host.run(f'docker exec "$({find_container})" cat {shlex.quote(path)}')
             commands = [line for lines in app.preparations.values() for line in lines]
             if not any(line.endswith(f" fairway secret create {full_name} -") for line in commands):
-                app.prepare("Secrets", f"{read} | fairway secret create {full_name} -")
+                app.prepare("Secrets", f"{read_command} | fairway secret create {full_name} -")
 
-    def _attach(self, app: App, key: str, part: Part, spec: Part) -> None:
-        attached: dict[str, Part] = {}
+    def _add_networks(self, app: App, key: str, compose_service: Part, spec: Part) -> None:
+        attachments: dict[str, Part] = {}
         for network in self._network_entries(spec):
             if network["Name"] in ("host", "none"):
-                part["network_mode"] = network["Name"]
+                compose_service["network_mode"] = network["Name"]
                 if network["Name"] == "host":
                     mounts.allow(app, f"host-network {app.name}/{key}")
                 return
@@ -282,29 +288,29 @@ class _Reading:
             )
             name = self._networks.define(app, network["Name"], app.networks, definition)
             aliases = [alias for alias in network["Aliases"] if alias not in (key, spec["Name"])]
-            if spec["Name"] != key and spec["Name"] in self._mentioned:
+            if spec["Name"] != key and spec["Name"] in self._mentioned_words:
                 aliases.append(spec["Name"])
-            attached[name] = {"aliases": aliases} if aliases else {}
+            attachments[name] = {"aliases": aliases} if aliases else {}
             if "encrypted" in (network.get("Options") or {}):
                 app.note(
                     "The Swarm encrypts single networks. `fairway network encryption set wireguard` encrypts all "
                     "traffic between hosts."
                 )
-        if attached.keys() != {"default"} or any(attached.values()):
-            put(part, networks=attached if any(attached.values()) else list(attached))
+        if attachments.keys() != {"default"} or any(attachments.values()):
+            put(compose_service, networks=attachments if any(attachments.values()) else list(attachments))
         if app.networks.get("default") == {}:
             del app.networks["default"]
 
-    def _image(self, app: App, image: str, service: Part) -> None:
+    def _add_image_transfer(self, app: App, image: str, service: Part) -> None:
         """Adds a step that copies the image from a Docker host, if it did not come from a registry."""
         tagged = image if ":" in image.rpartition("/")[2] else f"{image}:latest"
         digest = "@sha256:" in service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]
         if digest or tagged in self._registry_images:
             return
-        place, _ = self._place(service)
+        data_host, _ = self._data_host(service)
         if tagged in self._local_images:
-            place = mounts.DataHost(self._swarm.info["Name"], True)
-        app.prepare("Images that no registry has", f"{place.run(f'docker save {image}')} | fairway image load -")
+            data_host = mounts.DataHost(self._swarm.info["Name"], True)
+        app.prepare("Images that no registry has", f"{data_host.run(f'docker save {image}')} | fairway image load -")
 
     def _add_lifecycle_commands(self, app: App, spec: Part) -> None:
         """Adds the commands that stop, restart and remove the service."""
@@ -325,14 +331,14 @@ class _Reading:
 
 def _append(commands: list[str], command: str, argument: str) -> None:
     """Appends the argument to an existing use of `command`, or else adds a new command."""
-    found = next((number for number, line in enumerate(commands) if line.startswith(command)), None)
-    if found is None:
+    index = next((number for number, line in enumerate(commands) if line.startswith(command)), None)
+    if index is None:
         commands.append(f"{command} {argument}")
     else:
-        commands[found] += f" {argument}"
+        commands[index] += f" {argument}"
 
 
-def _texts(swarm: Swarm) -> frozenset[str]:
+def _words_in_settings(swarm: Swarm) -> frozenset[str]:
     """Returns the words in all environments, commands and configs, which may include full service names."""
     words: set[str] = set()
     for service in swarm.services:
@@ -344,23 +350,23 @@ def _texts(swarm: Swarm) -> frozenset[str]:
     return frozenset(words)
 
 
-def _own_key(app: str, name: str) -> str:
+def _without_app_prefix(app: str, name: str) -> str:
     return name.removeprefix(f"{app}_") or name
 
 
 def _file_name(key: str, target: str) -> str:
-    last = target.rpartition("/")[2]
-    return last if "." in last else key
+    base_name = target.rpartition("/")[2]
+    return base_name if "." in base_name else key
 
 
-def _file_mount_entry(key: str, file: Part, usual: str) -> str | Part:
+def _file_mount_entry(key: str, file: Part, default_target: str) -> str | Part:
     """Returns a service's config or secret entry, in the short form if it has only default settings."""
-    part: Part = {}
+    entry: Part = {}
     put(
-        part,
-        target=file["Name"] if file["Name"] not in (usual, key) else None,
+        entry,
+        target=file["Name"] if file["Name"] not in (default_target, key) else None,
         uid=file.get("UID") if file.get("UID") != "0" else None,
         gid=file.get("GID") if file.get("GID") != "0" else None,
         mode=file.get("Mode") if file.get("Mode") not in (None, 0o444) else None,
     )
-    return {"source": key} | part if part else key
+    return {"source": key} | entry if entry else key

@@ -63,24 +63,24 @@ def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Pa
             app.note(f"{key} had the constraint `{text}`: set a label with `fairway host label` and use `node.labels.`")
             continue
         if subject.startswith("node.labels."):
-            _labels(app, nodes, subject.removeprefix("node.labels."))
+            _note_host_label(app, nodes, subject.removeprefix("node.labels."))
         constraints.append(text)
     preferences = [
         entry["Spread"]["SpreadDescriptor"] for entry in placement.get("Preferences") or () if "Spread" in entry
     ]
     for descriptor in preferences:
-        _labels(app, nodes, descriptor.removeprefix("node.labels."))
-    found: Part = {}
+        _note_host_label(app, nodes, descriptor.removeprefix("node.labels."))
+    section: Part = {}
     put(
-        found,
+        section,
         constraints=constraints,
         preferences=[{"spread": descriptor} for descriptor in preferences],
         max_replicas_per_node=placement.get("MaxReplicas"),
     )
-    return found
+    return section
 
 
-def _labels(app: App, nodes: Iterable[Part], label: str) -> None:
+def _note_host_label(app: App, nodes: Iterable[Part], label: str) -> None:
     labelled = [
         f"{node['Description']['Hostname']} {label}={node['Spec']['Labels'][label]}"
         for node in nodes
@@ -103,48 +103,48 @@ def _port(port: Part) -> str | Part:
     target = port["TargetPort"]
     protocol = port.get("Protocol") or "tcp"
     if port.get("PublishMode") == "host":
-        part: Part = {"target": target}
-        put(part, published=published, protocol=protocol if protocol != "tcp" else None)
-        return part | {"mode": "host"}
+        entry: Part = {"target": target}
+        put(entry, published=published, protocol=protocol if protocol != "tcp" else None)
+        return entry | {"mode": "host"}
     return f"{published}:{target}" + (f"/{protocol}" if protocol != "tcp" else "")
 
 
 def _resources(app: App, key: str, resources: Part) -> Part:
-    found: Part = {}
+    section: Part = {}
     for name in ("Limits", "Reservations"):
-        given: Part = resources.get(name) or {}
-        part: Part = {}
-        put(part, cpus=cpus(given.get("NanoCPUs")), memory=size(given.get("MemoryBytes")), pids=given.get("Pids"))
-        put(found, **{name.lower(): part})
-        if given.get("GenericResources"):
+        values: Part = resources.get(name) or {}
+        amounts: Part = {}
+        put(amounts, cpus=cpus(values.get("NanoCPUs")), memory=size(values.get("MemoryBytes")), pids=values.get("Pids"))
+        put(section, **{name.lower(): amounts})
+        if values.get("GenericResources"):
             app.note(f"{key} reserves generic resources. Fairway's docs on devices describe GPUs and the like.")
-    return found
+    return section
 
 
 def _restart(policy: Part) -> Part:
-    found: Part = {}
+    section: Part = {}
     put(
-        found,
+        section,
         condition=policy.get("Condition") if policy.get("Condition") != "any" else None,
         delay=duration(policy.get("Delay")) if policy.get("Delay") != 5_000_000_000 else None,
         max_attempts=policy.get("MaxAttempts"),
         window=duration(policy.get("Window")),
     )
-    return found
+    return section
 
 
 def _update(config: Part) -> Part:
     """Returns an `update_config` or `rollback_config` section without Swarm's defaults."""
-    found: Part = {}
+    section: Part = {}
     parallelism: Any = config.get("Parallelism")
     if parallelism not in (None, 1):
-        found["parallelism"] = parallelism
+        section["parallelism"] = parallelism
     put(
-        found,
+        section,
         delay=duration(config.get("Delay")),
         failure_action=config.get("FailureAction") if config.get("FailureAction") != "pause" else None,
         monitor=duration(config.get("Monitor")) if config.get("Monitor") != 5_000_000_000 else None,
         max_failure_ratio=config.get("MaxFailureRatio"),
         order=config.get("Order") if config.get("Order") != "stop-first" else None,
     )
-    return found
+    return section

@@ -13,9 +13,9 @@ from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.volumes.remotes import remote_names
 
 
-def drivers(listed: Part | None) -> dict[str, tuple[str, Mapping[str, str]]]:
+def drivers(listing: Part | None) -> dict[str, tuple[str, Mapping[str, str]]]:
     """Returns (driver, options) by volume name, from Docker's volume list."""
-    volumes = (listed or {}).get("Volumes") or ()
+    volumes = (listing or {}).get("Volumes") or ()
     return {volume["Name"]: (volume["Driver"], volume.get("Options") or {}) for volume in volumes}
 
 
@@ -26,12 +26,12 @@ def remote(app: App, driver: str, options: Mapping[str, str]) -> Part | None:
     if driver not in ("", "local") or kind not in REMOTE_FILE_SYSTEMS:
         return None
     mount_options = [option.strip() for option in options.get("o", "").split(",")]
-    for place in remote_names(Mount(file_system=kind, source=device, options=mount_options)):
-        allow(app, f"mount {shlex.quote(place)} --app {app.name}")
-    found = {name: escaped(value) for name, value in options.items()}
+    for remote_name in remote_names(Mount(file_system=kind, source=device, options=mount_options)):
+        allow(app, f"mount {shlex.quote(remote_name)} --app {app.name}")
+    driver_options = {name: escaped(value) for name, value in options.items()}
     if options.get("o"):
-        found["o"] = option_list(app, kind, options["o"])
-    return {"driver_opts": found}
+        driver_options["o"] = option_list(app, kind, options["o"])
+    return {"driver_opts": driver_options}
 
 
 def archive_of(app: App, name: str, driver: str, options: Mapping[str, str]) -> str:
@@ -42,9 +42,9 @@ def archive_of(app: App, name: str, driver: str, options: Mapping[str, str]) -> 
     if driver in ("", "local") and "bind" in options.get("o", "").split(","):
         return f"tar -C {shlex.quote(options.get('device', ''))} -c ."
     # With this driver, the data is only accessible from a container.
-    what = options.get("device") or options.get("type") or "no options"
+    detail = options.get("device") or options.get("type") or "no options"
     app.note(
-        f"The volume {name} uses the driver {driver or 'local'} ({what}). Here it is a folder on one host with "
+        f"The volume {name} uses the driver {driver or 'local'} ({detail}). Here it is a folder on one host with "
         "the same data. The command that copies it needs the image busybox."
     )
     return f"docker run --rm -v {name}:/from:ro busybox tar -C /from -c ."

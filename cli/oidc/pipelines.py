@@ -57,14 +57,14 @@ def log_in(
 
 
 def _id_token(operation: str, link: Ticket, environment: Mapping[str, str], file: str) -> str:
-    if not file and (given := environment.get("FAIRWAY_ID_TOKEN")):
-        return _check_token(operation, given.encode(errors="replace"), "FAIRWAY_ID_TOKEN")
+    if not file and (token := environment.get("FAIRWAY_ID_TOKEN")):
+        return _check_token(operation, token.encode(errors="replace"), "FAIRWAY_ID_TOKEN")
     if file := file or environment.get("FAIRWAY_ID_TOKEN_FILE", ""):
         try:
             if file == "-":
                 return _check_token(operation, sys.stdin.buffer.read(TOKEN_BYTES_MAX + 1), "standard input")
-            with Path(file).open("rb") as opened:
-                return _check_token(operation, opened.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
+            with Path(file).open("rb") as stream:
+                return _check_token(operation, stream.read(TOKEN_BYTES_MAX + 1), "the ID token's file")
         except OSError as error:  # omit the file name, in case the token was given in its place
             raise CommandFailed(operation, f"cannot read the ID token's file: {error.strerror}", EXIT_USAGE) from None
     if link.oidc.kind != OidcProvider.KIND_GITHUB:

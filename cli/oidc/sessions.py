@@ -24,24 +24,24 @@ if TYPE_CHECKING:
     from cli.oidc.steps import Result
 
 FILE = "login.pb"
-RETRY_MS = 60_000  # after a refresh that failed, while the certificate is still valid
+RETRY_MS = 60_000  # the pause after a failed refresh, while the certificate is still valid
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]+)")
 
 
-def stored_login(known: contexts.Contexts, name: str) -> StoredLogin | None:
+def stored_login(stored_contexts: contexts.Contexts, name: str) -> StoredLogin | None:
     """Returns the context's login, or None if it has none or the file is left over from a replaced context."""
     try:
-        login = StoredLogin.FromString((known.folder / name / FILE).read_bytes())
+        login = StoredLogin.FromString((stored_contexts.folder / name / FILE).read_bytes())
     except (OSError, DecodeError):
         return None
-    key_pem = contexts.read_pem(known, known.find(name)).get("key", b"")
+    key_pem = contexts.read_pem(stored_contexts, stored_contexts.find(name)).get("key", b"")
     return login if login.key_sha256 == hashlib.sha256(key_pem).digest() else None
 
 
 def store(folder: Path, name: str, link: Ticket, result: Result, key_pem: bytes) -> None:
     login = StoredLogin(link=link, key_sha256=hashlib.sha256(key_pem).digest())
-    _note_session(login, result.reply)
-    _note_certificate(login, result)
+    _record_session(login, result.reply)
+    _record_certificate(login, result)
     _write(folder, name, login)
 
 
@@ -51,17 +51,17 @@ def refresh(folder: Path, name: str, *, early: bool = False) -> None:
     `early` forces a refresh when the cluster rejects the certificate, as after a change of the rules or the CA. Raises
     CommandFailed if the context has become unusable.
     """
-    seen = stored_login(contexts.read(folder), name)
-    if seen is None or (_now_ms() < seen.refresh_unix_ms and not early):
+    unlocked_login = stored_login(contexts.read(folder), name)
+    if unlocked_login is None or (_now_ms() < unlocked_login.refresh_unix_ms and not early):
         return
     with contexts.locked(folder / name):  # a provider may end the session if a refresh token is used twice
-        known = contexts.read(folder)
-        login = stored_login(known, name)
-        if login is None or login.expires_unix_ms != seen.expires_unix_ms:
+        stored_contexts = contexts.read(folder)
+        login = stored_login(stored_contexts, name)
+        if login is None or login.expires_unix_ms != unlocked_login.expires_unix_ms:
             return
         usable = not early and _now_ms() < login.expires_unix_ms
         try:
-            _refresh(known, name, login, patient=not usable)
+            _refresh(stored_contexts, name, login, patient=not usable)
         except CommandFailed as failure:
             transient = failure.exit_code == EXIT_UNREACHABLE
             hint = "" if transient else f". Log in again with `fairway auth login --context {name}`"
@@ -72,37 +72,39 @@ def refresh(folder: Path, name: str, *, early: bool = False) -> None:
                 output.warn(f"the login of context {name} was not refreshed: {failure}{hint}")
 
 
-def _refresh(known: contexts.Contexts, name: str, login: StoredLogin, patient: bool) -> None:
+def _refresh(stored_contexts: contexts.Contexts, name: str, login: StoredLogin, patient: bool) -> None:
     if not login.HasField("session"):
         raise CommandFailed("", "its provider gave no refresh token")
     from cli.oidc.steps import take_step  # cryptography and ssl are slow to import
     from proto.formats import keys
 
-    contexts.require_renewable(known.folder, name)
+    contexts.require_renewable(stored_contexts.folder, name)
     login.refresh_unix_ms = min(_now_ms() + RETRY_MS, login.expires_unix_ms)
-    _write(known.folder, name, login)
-    key = keys.load_private_key(contexts.read_pem(known, known.find(name))["key"])
+    _write(stored_contexts.folder, name, login)
+    key = keys.load_private_key(contexts.read_pem(stored_contexts, stored_contexts.find(name))["key"])
     result = take_step("", login.link, OidcStep(refresh=login.session), key, patient=patient)
-    _note_session(login, result.reply)
-    _write(known.folder, name, login)
-    contexts.replace_pem(known, known.find(name), result.require_done("").answer.pem(key))
-    _note_certificate(login, result)
-    _write(known.folder, name, login)
+    _record_session(login, result.reply)
+    _write(stored_contexts.folder, name, login)
+    contexts.replace_pem(stored_contexts, stored_contexts.find(name), result.require_done("").answer.pem(key))
+    _record_certificate(login, result)
+    _write(stored_contexts.folder, name, login)
 
 
-def _note_session(login: StoredLogin, reply: OidcReply) -> None:
+def _record_session(login: StoredLogin, reply: OidcReply) -> None:
     if reply.HasField("session"):
         login.session.CopyFrom(reply.session)
 
 
-def _note_certificate(login: StoredLogin, result: Result) -> None:
+def _record_certificate(login: StoredLogin, result: Result) -> None:
     """Records when to refresh the certificate, and updates the login link's voters and CA so that it stays usable."""
     credential = result.answer.reply.credential
     now_ms = _now_ms()
     login.refresh_unix_ms = now_ms + credential.valid_ms // 2
     login.expires_unix_ms = now_ms + credential.valid_ms
-    known = {host_port_text(voter.host, voter.api_port): voter for voter in (*credential.voters, *login.link.addresses)}
-    addresses = [known[place] for place in result.answer.addresses]
+    voter_by_address = {
+        host_port_text(voter.host, voter.api_port): voter for voter in (*credential.voters, *login.link.addresses)
+    }
+    addresses = [voter_by_address[address] for address in result.answer.addresses]
     login.link.CopyFrom(Ticket(addresses=addresses, ca_sha256=login.link.ca_sha256, oidc=login.link.oidc))
     if len(cas := _CERTIFICATE.findall(credential.ca_certificate_pem)) == 1:  # no rotation is under way
         login.link.ca_sha256 = hashlib.sha256(base64.b64decode(cas[0])).digest()

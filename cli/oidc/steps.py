@@ -34,7 +34,7 @@ def parse_link(source: str, text: str) -> Ticket:
 
 
 def take_step(operation: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *, patient: bool = True) -> Result:
-    """Sends a login step, which may yield a certificate for `key`. Raises CommandFailed without the leader's reply."""
+    """Sends a login step, which may yield a certificate for `key`. Raises CommandFailed if no valid reply arrives."""
     secret = secrets.token_bytes(32)
     request_pem = keys.certificate_request_pem(key)
     try:

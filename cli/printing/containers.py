@@ -18,7 +18,7 @@ def format_networks(spec: objects_pb2.ServiceSpec) -> str:
 
 def format_init_task(init: objects_pb2.InitTask) -> str:
     """Formats an init task, such as "migrate:1 up", or just "./check" if it uses the service's image."""
-    return " ".join(filter(None, [init.image, _short([*init.entrypoint.values, *init.command.values])]))
+    return " ".join(filter(None, [init.image, _shorten([*init.entrypoint.values, *init.command.values])]))
 
 
 def format_hooks(container: objects_pb2.ContainerSpec) -> str:
@@ -26,7 +26,7 @@ def format_hooks(container: objects_pb2.ContainerSpec) -> str:
     hooks = [("post_start", hook) for hook in container.post_start] + [
         ("pre_stop", hook) for hook in container.pre_stop
     ]
-    return ", ".join(f"{when} {_short(hook.command)}" for when, hook in hooks)
+    return ", ".join(f"{when} {_shorten(hook.command)}" for when, hook in hooks)
 
 
 def format_logging(container: objects_pb2.ContainerSpec) -> str:
@@ -75,6 +75,6 @@ def format_sharing(sharing: objects_pb2.Sharing) -> str:
     return f"{shared} of {sharing.processes or sharing.ipc}" if shared else ""
 
 
-def _short(command: Iterable[str]) -> str:
+def _shorten(command: Iterable[str]) -> str:
     text = " ".join(command)
     return text if len(text) <= COMMAND_CHARACTERS_MAX else text[: COMMAND_CHARACTERS_MAX - 3] + "..."

@@ -17,17 +17,17 @@ def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tupl
     Names that refer to the same hardware show the same holders.
     """
     holders: dict[str, list[str]] = {}
-    gone: dict[str, list[str]] = {}
+    missing_devices: dict[str, list[str]] = {}
     present = {(device.kind, device.name) for device in node.description.devices}
     for task in tasks:
         if task.node_id == node.meta.id and task.address:  # a task without an address has released everything
             name = in_tenant(f"{task.app}/{task.meta.name}", task.meta.tenant)
-            for held in task.devices:
-                for unit in held.units:
+            for assigned_device in task.devices:
+                for unit in assigned_device.units:
                     holders.setdefault(unit, []).append(name)
-                if (held.kind, held.name) not in present:
-                    gone.setdefault(f"{held.kind}={held.name}", []).append(name)
-    listed = [
+                if (assigned_device.kind, assigned_device.name) not in present:
+                    missing_devices.setdefault(f"{assigned_device.kind}={assigned_device.name}", []).append(name)
+    present_rows = [
         (
             f"{device.kind}={device.name}",
             _format_sharing(device),
@@ -36,7 +36,9 @@ def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tupl
         )
         for device in node.description.devices
     ]
-    return listed + [(name, "gone", "", ", ".join(task_names)) for name, task_names in sorted(gone.items())]
+    return present_rows + [
+        (name, "gone", "", ", ".join(task_names)) for name, task_names in sorted(missing_devices.items())
+    ]
 
 
 def format_requested_devices(resources: objects_pb2.Resources) -> str:

@@ -104,8 +104,8 @@ def print_list(
     return EXIT_OK
 
 
-def tenant_of(stored: Any) -> str:
-    return str(stored.meta.tenant)
+def tenant_of(item: Any) -> str:
+    return str(item.meta.tenant)
 
 
 def print_result(options: argparse.Namespace, result: Message | dict[str, Any], text: str) -> int:

@@ -9,16 +9,16 @@ from collections.abc import Iterator
 from typing import Any, TextIO, cast
 
 # C0 and C1 controls except tabs and line endings, and bidirectional text controls (Unicode TR 36, 2.2).
-_STEERING = r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]"
-_ANY = re.compile(_STEERING)
+_CONTROL_PATTERN = r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]"
+_CONTROL = re.compile(_CONTROL_PATTERN)
 # Group 1 matches the sequences that Fairway itself writes: colours (output.py), and the cursor movement that redraws a
 # table (cli/progress/live.py, cli/commands/tasks/stats.py).
-_OWN_OR_ANY = re.compile(rf"(\x1b\[[0-9]{{1,2}}m|\x1b\[[0-9]+A\r\x1b\[J)|{_STEERING}")
+_OWN_SEQUENCE_OR_CONTROL = re.compile(rf"(\x1b\[[0-9]{{1,2}}m|\x1b\[[0-9]+A\r\x1b\[J)|{_CONTROL_PATTERN}")
 
 
 def escape_controls(text: str) -> str:
     """Replaces each control character with a visible escape, such as "\\x1b"."""
-    return _ANY.sub(_escape_match, text)
+    return _CONTROL.sub(_escape_match, text)
 
 
 def _escape_match(match: re.Match[str]) -> str:
@@ -32,7 +32,7 @@ class _EscapingStream:
         self._stream = stream
 
     def write(self, text: str) -> int:
-        self._stream.write(_OWN_OR_ANY.sub(lambda match: match[1] or _escape_match(match), text))
+        self._stream.write(_OWN_SEQUENCE_OR_CONTROL.sub(lambda match: match[1] or _escape_match(match), text))
         return len(text)
 
     def __getattr__(self, name: str) -> Any:
@@ -42,9 +42,9 @@ class _EscapingStream:
 @contextlib.contextmanager
 def escaped_streams() -> Iterator[None]:
     """Escapes control characters on standard output and standard error within the block."""
-    before = sys.stdout, sys.stderr
-    sys.stdout, sys.stderr = (cast(TextIO, _EscapingStream(stream)) for stream in before)
+    original_streams = sys.stdout, sys.stderr
+    sys.stdout, sys.stderr = (cast(TextIO, _EscapingStream(stream)) for stream in original_streams)
     try:
         yield
     finally:
-        sys.stdout, sys.stderr = before
+        sys.stdout, sys.stderr = original_streams

@@ -14,16 +14,16 @@ def scaling_row(service: objects_pb2.Service, now_unix_ms: int) -> str:
 
 
 def format_scaling(
-    replicas: int, scale: objects_pb2.Autoscale, found: objects_pb2.Autoscaling, now_unix_ms: int
+    replicas: int, settings: objects_pb2.Autoscale, status: objects_pb2.Autoscaling, now_unix_ms: int
 ) -> str:
     """Formats the replica range, the latest evaluation and the latest change: "3 tasks of 2 to 10 by load; ..."."""
-    text = f"{humanize.plural(replicas, 'task')} of {scale.replicas_min} to {scale.replicas_max} by load"
-    if not found.state:
+    text = f"{humanize.plural(replicas, 'task')} of {settings.replicas_min} to {settings.replicas_max} by load"
+    if not status.state:
         return f"{text}; nothing is known of it yet"
-    state = humanize.enum(objects_pb2.Autoscaling.State.DESCRIPTOR, found.state)
-    text += f"; {state}, as of {humanize.age(found.looked_unix_ms, now_unix_ms)} ago: {found.message}"
-    if found.changed_unix_ms:
-        change = f"{found.replicas_before} to {found.replicas_after}"
-        ago = humanize.age(found.changed_unix_ms, now_unix_ms)
-        text += f"; changed from {change} {ago} ago: {found.changed_message}"
+    state = humanize.enum(objects_pb2.Autoscaling.State.DESCRIPTOR, status.state)
+    text += f"; {state}, as of {humanize.age(status.looked_unix_ms, now_unix_ms)} ago: {status.message}"
+    if status.changed_unix_ms:
+        change = f"{status.replicas_before} to {status.replicas_after}"
+        ago = humanize.age(status.changed_unix_ms, now_unix_ms)
+        text += f"; changed from {change} {ago} ago: {status.changed_message}"
     return text

@@ -1,4 +1,7 @@
-"""Shows progress while a command waits: redrawn on a terminal, a line for each result or long wait in a pipe."""
+"""Shows progress while a command waits.
+
+On a terminal, the display is redrawn in place. In a pipe, each result or long wait gets a line.
+"""
 
 from __future__ import annotations
 
@@ -21,21 +24,21 @@ class Live:
         self.stream = stream
         self._redraws = stream.isatty()
         self._colour = output.colours(stream)
-        self._news = ProgressLog(gone)
+        self._progress_log = ProgressLog(gone)
         self._began_s = time.monotonic()
-        self._drawn: list[str] = []
+        self._drawn_lines: list[str] = []
 
     def show(self, progress: Progress) -> None:
         if self._redraws:
             self._redraw(progress)
         else:
-            for line in self._news.of(progress, time.monotonic() - self._began_s):
+            for line in self._progress_log.of(progress, time.monotonic() - self._began_s):
                 self.note(line)
         self.stream.flush()
 
     def give_up(self) -> None:
         """Prints what the command was still waiting for, except on a terminal, which already shows it."""
-        for line in self._news.unsaid():
+        for line in self._progress_log.unsaid():
             self.note(line)
 
     def note(self, line: str, details: Iterable[str] = ()) -> None:
@@ -58,9 +61,9 @@ class Live:
 
     def draw(self, lines: list[str]) -> None:
         """Replaces the previously drawn lines. The new ones must fit the terminal."""
-        if lines == self._drawn:
+        if lines == self._drawn_lines:
             return
-        if self._drawn:
-            self.stream.write(f"\x1b[{len(self._drawn)}A\r\x1b[J")
+        if self._drawn_lines:
+            self.stream.write(f"\x1b[{len(self._drawn_lines)}A\r\x1b[J")
         self.stream.write("".join(f"{line}\n" for line in lines))
-        self._drawn = lines
+        self._drawn_lines = lines

@@ -18,7 +18,7 @@ from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost
 from spec.maintenance.runs import DEADLINE_MS, has_ended, hosts_in, step_of
 
-ANSWER_SECONDS_MAX = 5.0  # the host that is asked may be the one that reboots
+ANSWER_SECONDS_MAX = 5.0  # short, because the queried host may be the one that reboots
 LINE_BYTES_MAX = 64 << 10
 HEADINGS = ("HOST", "STATE", "STEP", "TIME", "MESSAGE")
 
@@ -50,18 +50,18 @@ class Outputs:
 
     def new_lines(self, host: MaintenanceHost, *, to_the_end: bool = False) -> Iterator[str]:
         """Yields a host's unread lines, with `to_the_end` even an incomplete one. Raises CommandFailed."""
-        began = host.programs_ended or step_of(host) >= maintenance.MAINTENANCE_STEP_ACTION
-        if not began or self._complete.get(host.node_id) == host:
+        has_output = host.programs_ended or step_of(host) >= maintenance.MAINTENANCE_STEP_ACTION
+        if not has_output or self._complete.get(host.node_id) == host:
             return
         running = host.state == MaintenanceHost.STATE_RUNNING
         while data := self._read(host):
-            whole = data[: data.rfind(b"\n") + 1]
-            if not whole and running and not to_the_end and len(data) < LINE_BYTES_MAX:
+            complete_lines = data[: data.rfind(b"\n") + 1]
+            if not complete_lines and running and not to_the_end and len(data) < LINE_BYTES_MAX:
                 return
-            self._offsets[host.node_id] = self._offsets.get(host.node_id, 0) + len(whole or data)
-            for line in (whole or data).removesuffix(b"\n").split(b"\n"):
-                shown = line.rstrip(b"\r").rpartition(b"\r")[2]  # dpkg overwrites its progress
-                yield f"{host.name} | {escape_controls(shown.decode(errors='replace'))}"
+            self._offsets[host.node_id] = self._offsets.get(host.node_id, 0) + len(complete_lines or data)
+            for line in (complete_lines or data).removesuffix(b"\n").split(b"\n"):
+                visible_text = line.rstrip(b"\r").rpartition(b"\r")[2]  # dpkg overwrites its progress
+                yield f"{host.name} | {escape_controls(visible_text.decode(errors='replace'))}"
         if not running:
             self._complete[host.node_id] = host
 
@@ -84,25 +84,26 @@ def follow(wait: Wait, run: Maintenance, stream: TextIO) -> Maintenance:
     """Shows a run until it ends or pauses: as a table on a terminal, and as one line per change in a pipe."""
     live = Live(stream)
     outputs = Outputs(wait.cluster, run)
-    before = run
+    previous = run
     for host in hosts_in(run, MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED):
         outputs.pass_over(host)
     for latest in watch(wait, run):
         if not stream.isatty():
-            live.print_above(news(before, latest))
+            live.print_above(news(previous, latest))
         live.print_above(outputs.available_lines(latest.hosts))
         if stream.isatty():
             live.draw(screen(latest, _now_unix_ms(), output.terminal_columns(stream), output.terminal_lines(stream)))
-        before = latest
-    return before
+        previous = latest
+    return previous
 
 
-def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
-    pairs = zip(before.hosts, run.hosts, strict=True)
+def news(previous: Maintenance, run: Maintenance) -> Iterator[str]:
+    """Yields a line for each change between two states of a run."""
+    pairs = zip(previous.hosts, run.hosts, strict=True)
     for old, host in sorted(pairs, key=lambda pair: pair[1].state == MaintenanceHost.STATE_RUNNING):
-        known = {(record.step, record.started_unix_ms) for record in old.steps}
+        old_steps = {(record.step, record.started_unix_ms) for record in old.steps}
         for record in host.steps:
-            if (record.step, record.started_unix_ms) not in known:
+            if (record.step, record.started_unix_ms) not in old_steps:
                 yield f"{host.name}: {_step(record.step)}"
         if host.state == MaintenanceHost.STATE_RUNNING:
             if host.message and host.message != old.message:
@@ -111,27 +112,27 @@ def news(before: Maintenance, run: Maintenance) -> Iterator[str]:
             yield f"{host.name}: done in {humanize.duration(_took_ms(host, 0))}; {progress_text(run, _now_unix_ms())}"
         elif host.state != old.state and host.message:
             yield f"{host.name}: {state_text(host)}: {host.message}"
-    if run.state == Maintenance.STATE_RUNNING and run.message not in ("", before.message):
+    if run.state == Maintenance.STATE_RUNNING and run.message not in ("", previous.message):
         yield f"{run.meta.name} {run.message}"
 
 
 def screen(run: Maintenance, now_unix_ms: int, columns: int, lines: int) -> list[str]:
     """Returns the table for a terminal. If not all hosts fit, running and failed ones come first."""
     hosts = list(run.hosts)
-    room = max(lines - 3, 1)
-    if len(hosts) > room:
+    rows_max = max(lines - 3, 1)
+    if len(hosts) > rows_max:
         order = (MaintenanceHost.STATE_RUNNING, MaintenanceHost.STATE_FAILED, MaintenanceHost.STATE_WAITING)
-        hosts = [host for state in order for host in hosts_in(run, state)][:room]
-    waits = f"; {run.message}" if run.state == Maintenance.STATE_RUNNING and run.message else ""
+        hosts = [host for state in order for host in hosts_in(run, state)][:rows_max]
+    run_message = f"; {run.message}" if run.state == Maintenance.STATE_RUNNING and run.message else ""
     table = output.table(HEADINGS, [host_row(host, now_unix_ms) for host in hosts], columns)
-    return [*table, f"{progress_text(run, now_unix_ms)}{waits}"[:columns]]
+    return [*table, f"{progress_text(run, now_unix_ms)}{run_message}"[:columns]]
 
 
 def host_row(host: MaintenanceHost, now_unix_ms: int) -> list[str]:
-    began = bool(host.steps) and host.state != MaintenanceHost.STATE_WAITING
-    step = _step(step_of(host)) if began and host.state != MaintenanceHost.STATE_DONE else "-"
-    took = humanize.duration(_took_ms(host, now_unix_ms)) if began else "-"
-    return [host.name, state_text(host), step, took, host.message]
+    has_begun = bool(host.steps) and host.state != MaintenanceHost.STATE_WAITING
+    step = _step(step_of(host)) if has_begun and host.state != MaintenanceHost.STATE_DONE else "-"
+    duration = humanize.duration(_took_ms(host, now_unix_ms)) if has_begun else "-"
+    return [host.name, state_text(host), step, duration, host.message]
 
 
 def progress_text(run: Maintenance, now_unix_ms: int) -> str:
@@ -143,15 +144,15 @@ def progress_text(run: Maintenance, now_unix_ms: int) -> str:
     if not done or has_ended(run) or not (running or waiting):
         return text
     mean_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
-    if any(_took_ms(host, now_unix_ms) > 2 * mean_ms for host in running):  # it is unlike the others
+    if any(_took_ms(host, now_unix_ms) > 2 * mean_ms for host in running):  # an outlier, so no estimate
         return text
     left_ms = len(waiting) * (mean_ms + run.spec.pause_between_ms)
     left_ms += sum(max(mean_ms - _took_ms(host, now_unix_ms), 0) for host in running)
     return f"{text}, about {humanize.duration(max(left_ms // max(len(running), 1), 1000))} left"
 
 
-def state_text(of: Maintenance | MaintenanceHost) -> str:
-    return humanize.enum(type(of).State.DESCRIPTOR, of.state)
+def state_text(run_or_host: Maintenance | MaintenanceHost) -> str:
+    return humanize.enum(type(run_or_host).State.DESCRIPTOR, run_or_host.state)
 
 
 def _step(step: int) -> str:

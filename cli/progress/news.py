@@ -25,36 +25,37 @@ class ProgressLog:
     """Turns changes in progress into log lines. `gone` is the text for an entry that has disappeared."""
 
     def __init__(self, gone: str = "gone") -> None:
-        self._gone = gone
-        self._said: dict[str, _LastReport] = {}
-        self._last = Progress(())
+        self._gone_text = gone
+        self._reports: dict[str, _LastReport] = {}
+        self._last_progress = Progress(())
 
     def unsaid(self) -> list[str]:
         """Returns the waits that have not been reported yet, for when the command gives up."""
         return [
             _format_waiting(line)
-            for line in self._last.lines
-            if line.mark == "going" and line != self._said[line.name].line
+            for line in self._last_progress.lines
+            if line.mark == "going" and line != self._reports[line.name].line
         ]
 
     def of(self, progress: Progress, elapsed_s: float) -> list[str]:
         """Returns the new lines to print. Failure reasons are left for the command's error message."""
         messages = [
-            f"{name}: {self._gone}" for name in sorted(self._said.keys() - {line.name for line in progress.lines})
+            f"{name}: {self._gone_text}"
+            for name in sorted(self._reports.keys() - {line.name for line in progress.lines})
         ]
-        before = self._said
-        self._said = {}
-        self._last = progress
+        previous_reports = self._reports
+        self._reports = {}
+        self._last_progress = progress
         for line in progress.lines:
-            reported = before.get(line.name, _LastReport(None, elapsed_s))
+            report = previous_reports.get(line.name, _LastReport(None, elapsed_s))
             if line.mark != "going":
-                if reported.line is None or (reported.line.mark, reported.line.text) != (line.mark, line.text):
+                if report.line is None or (report.line.mark, report.line.text) != (line.mark, line.text):
                     messages.append(f"{line.name}: {line.text}{_SUFFIXES.get(line.mark, '')}")
-                reported = _LastReport(line, elapsed_s)
-            elif reported.line is not None and reported.line.mark != "going":
-                reported = _LastReport(None, elapsed_s)
-            elif elapsed_s - reported.at_s >= (UNCHANGED_WAIT_S if line == reported.line else LONG_WAIT_S):
+                report = _LastReport(line, elapsed_s)
+            elif report.line is not None and report.line.mark != "going":
+                report = _LastReport(None, elapsed_s)
+            elif elapsed_s - report.at_s >= (UNCHANGED_WAIT_S if line == report.line else LONG_WAIT_S):
                 messages.append(_format_waiting(line))
-                reported = _LastReport(line, elapsed_s)
-            self._said[line.name] = reported
+                report = _LastReport(line, elapsed_s)
+            self._reports[line.name] = report
         return messages

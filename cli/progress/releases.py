@@ -36,11 +36,11 @@ def list_releases(cluster: Cluster, app: str) -> ListReleasesReply:
 
 def follow_deploy(
     cluster: Cluster,
-    following: FollowedRollout,
+    rollout: FollowedRollout,
     reply: control_pb2.DeployAppReply,
     timeout_ms: int,
     stream: TextIO,
-    done: str,
+    success_text: str,
     rolls_back: bool,
 ) -> int:
     """Waits for a deploy with `FollowedRollout.follow`, and then prints the app's URLs.
@@ -50,13 +50,11 @@ def follow_deploy(
     """
     app = reply.app.meta.name
     number = reply.app.release
-    rolls_back = rolls_back and bool(
-        following.changed or following.unproven or reply.verdict.state == Release.STATE_GOING
-    )
+    rolls_back = rolls_back and bool(rollout.changed or rollout.unproven or reply.verdict.state == Release.STATE_GOING)
     if rolls_back:  # a leader before 0.17.0 gives no verdict
-        following = replace(following, confirm=lambda wait: _wait_judged(wait, following, number))
+        rollout = replace(rollout, confirm=lambda wait: _wait_for_verdict(wait, rollout, number))
     try:
-        code = following.follow(cluster, timeout_ms, Live(stream), done)
+        code = rollout.follow(cluster, timeout_ms, Live(stream), success_text)
     except CommandFailed as failure:
         if rolls_back and failure.exit_code == EXIT_TIMED_OUT:
             message = f"{failure.message}\nThe cluster goes on, and rolls release {number} back if it fails."
@@ -67,19 +65,25 @@ def follow_deploy(
             listing = list_releases(cluster, app)
         except CommandFailed:
             raise failure from None
-        ours = next((release for release in listing.releases if release.number == number), Release())
+        this_release = next((release for release in listing.releases if release.number == number), Release())
         if (
             rolls_back
-            and ours.rolled_back
-            and ours.state == Release.STATE_FAILED
+            and this_release.rolled_back
+            and this_release.state == Release.STATE_FAILED
             and failure.exit_code not in _FAILURES
         ):
-            failure = CommandFailed(failure.operation, ours.message, EXIT_TASKS_FAILED)  # the cluster saw it first
-        if failure.exit_code not in _FAILURES or _failed_before(failure, ours):
+            failure = CommandFailed(
+                failure.operation, this_release.message, EXIT_TASKS_FAILED
+            )  # the cluster saw it first
+        if failure.exit_code not in _FAILURES or _failed_before(failure, this_release):
             raise
-        was_rolled_back = ours.rolled_back and ours.state == Release.STATE_FAILED and listing.app.release == number + 1
-        if was_rolled_back or (rolls_back and (listing.previous or ours.rolled_back)):
-            return _take_back(cluster, app, number, failure, timeout_ms, stream)
+        was_rolled_back = (
+            this_release.rolled_back
+            and this_release.state == Release.STATE_FAILED
+            and listing.app.release == number + 1
+        )
+        if was_rolled_back or (rolls_back and (listing.previous or this_release.rolled_back)):
+            return _roll_back(cluster, app, number, failure, timeout_ms, stream)
         raise _with_versions(failure, listing, number) from None
     if code == EXIT_OK:
         for url in reply.urls:
@@ -92,32 +96,34 @@ def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout
     app = reply.app.meta.name
     tasks = control_pb2.ListTasksRequest(app=app, all=True)
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    following = FollowedRollout(
+    rollout = FollowedRollout(
         f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation, verdict=reply.verdict
     )
-    return following.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
+    return rollout.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
 
 
 def _failed_before(failure: CommandFailed, release: Release) -> bool:
     """Returns whether the release changed none of the failing services, so that a rollback would not help."""
-    is_elsewhere = isinstance(failure, ServicesFailed) and not set(release.changed).intersection(failure.services)
-    return is_elsewhere and release.state != Release.STATE_FAILED
+    only_unchanged_failed = isinstance(failure, ServicesFailed) and not set(release.changed).intersection(
+        failure.services
+    )
+    return only_unchanged_failed and release.state != Release.STATE_FAILED
 
 
-def _wait_judged(wait: Wait, following: FollowedRollout, number: int) -> None:
+def _wait_for_verdict(wait: Wait, rollout: FollowedRollout, number: int) -> None:
     """Waits for the leader's verdict on the release. Raises CommandFailed unless it succeeded."""
-    app = following.request.app
+    app = rollout.request.app
     for listing in wait.poll(lambda: list_releases(wait.cluster, app)):
-        ours = next((release for release in listing.releases if release.number == number), Release())
-        if ours.state == Release.STATE_DONE:
+        this_release = next((release for release in listing.releases if release.number == number), Release())
+        if this_release.state == Release.STATE_DONE:
             return
-        if ours.state == Release.STATE_FAILED:
-            raise CommandFailed(following.operation, escape_controls(ours.message), EXIT_TASKS_FAILED)
-        if ours.state != Release.STATE_GOING:
-            raise CommandFailed(following.operation, f"{app} was changed in the meantime", EXIT_OVERTAKEN)
+        if this_release.state == Release.STATE_FAILED:
+            raise CommandFailed(rollout.operation, escape_controls(this_release.message), EXIT_TASKS_FAILED)
+        if this_release.state != Release.STATE_GOING:
+            raise CommandFailed(rollout.operation, f"{app} was changed in the meantime", EXIT_OVERTAKEN)
 
 
-def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, timeout_ms: int, stream: TextIO) -> int:
+def _roll_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, timeout_ms: int, stream: TextIO) -> int:
     """Rolls back a failed release and waits for that. The cluster may have begun the rollback already.
 
     Always raises CommandFailed, unless the user interrupts the wait.
@@ -132,8 +138,8 @@ def _take_back(cluster: Cluster, app: str, number: int, failure: CommandFailed, 
             output.warn(warning)
         if follow_rollback(cluster, reply, timeout_ms, stream) != EXIT_OK:
             return EXIT_INTERRUPTED
-    except CommandFailed as second:
-        message = f"{failure.message}\nThe rollback did not succeed: {second.message}"
+    except CommandFailed as rollback_failure:
+        message = f"{failure.message}\nThe rollback did not succeed: {rollback_failure.message}"
         raise CommandFailed(failure.operation, message, EXIT_TASKS_FAILED) from None
     message = f"{failure.message}\nAll services are back on release {reply.back_to}."
     raise CommandFailed(failure.operation, message, EXIT_ROLLED_BACK)

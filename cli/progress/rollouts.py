@@ -56,7 +56,7 @@ class FollowedRollout:
     rolled back, the operation has failed.
     """
 
-    operation: str  # "deploy shop"
+    operation: str  # for messages, such as "deploy shop"
     request: control_pb2.ListTasksRequest
     revision: int
     changed: Collection[str] = frozenset()
@@ -70,7 +70,7 @@ class FollowedRollout:
     verdict: Release = field(default_factory=Release)  # the leader's initial verdict; if empty, the client decides
     confirm: Callable[[Wait], None] = lambda _wait: None  # a final check before success is reported
 
-    def follow(self, cluster: Cluster, timeout_ms: int, live: Live, done: str) -> int:
+    def follow(self, cluster: Cluster, timeout_ms: int, live: Live, success_text: str) -> int:
         """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C.
 
         Raises CommandFailed with a specific exit code if the rollout fails, is rolled back, pauses or times out, or if
@@ -79,9 +79,9 @@ class FollowedRollout:
         started = time.monotonic()
         app = self.request.app
         verdict = Verdict(cluster, app, self.verdict)
-        continues = f"The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
+        detach_hint = f"The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
         try:
-            with waiting(cluster, self.operation, timeout_ms, continues, on_timeout=live.give_up) as wait:
+            with waiting(cluster, self.operation, timeout_ms, detach_hint, on_timeout=live.give_up) as wait:
                 wait.unfinished = f"it continues in the cluster: fairway ps {app}"
                 remark = self._wait(cluster, wait.deadline_s, live, verdict)
                 if not verdict.has_worked:
@@ -91,7 +91,7 @@ class FollowedRollout:
         if remark:
             print(f"Release {verdict.release.number} has worked, and {remark}.", file=live.stream)
         else:
-            print(f"{done} in {time.monotonic() - started:.1f}s.", file=live.stream)
+            print(f"{success_text} in {time.monotonic() - started:.1f}s.", file=live.stream)
         return EXIT_OK
 
     def _wait(self, cluster: Cluster, deadline_s: float, live: Live, verdict: Verdict) -> str:
@@ -102,71 +102,79 @@ class FollowedRollout:
         unsettled = {*self.changed, *self.unproven}  # services recovering from earlier failures are added below
         settling = SettleTimer(unsettled, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
-        settles_s: float | None = None  # when to check again, once all tasks are ready
-        earlier: set[str] | None = None
-        serving: tuple[Line, ...] = ()  # the app's progress line, once only its routes and ports are pending
-        again_s = 0.0  # the earliest time to ask the leader again
+        next_check_s: float | None = None  # when to check again, once all tasks are ready
+        earlier_task_ids: set[str] | None = None
+        serving_lines: tuple[Line, ...] = ()  # the app's progress line, once only its routes and ports are pending
+        earliest_recheck_s = 0.0  # the earliest time to ask the leader again
         only_old_left = only_verdict_left = False
         while True:
-            until_s = deadline_s if settles_s is None else min(settles_s, deadline_s)
+            watch_deadline_s = deadline_s if next_check_s is None else min(next_check_s, deadline_s)
             try:
-                for reply in watch_tasks(cluster, f"watch {self.request.app}", self.request, until_s, LOOK_AGAIN_S):
+                for reply in watch_tasks(
+                    cluster, f"watch {self.request.app}", self.request, watch_deadline_s, LOOK_AGAIN_S
+                ):
                     if reply.revision < self.revision:  # this follower has not applied the change yet
                         continue
                     if self._ends_early(reply, verdict):
                         return "another deploy has followed it"
-                    if earlier is None:
-                        earlier = self._earlier_tasks(reply)
+                    if earlier_task_ids is None:
+                        earlier_task_ids = self._earlier_tasks(reply)
                         unsettled.update(
                             task.service
                             for task in reply.tasks
                             if task.attempt and not (task.status.ready or ended(task))
                         )
-                    progress = self._progress(reply, earlier)
+                    progress = self._progress(reply, earlier_task_ids)
                     now_s = time.monotonic()
-                    before_s = settles_s
+                    previous_check_s = next_check_s
                     settled_s = settling.settled_at_s(reply, now_s)
-                    settles_s = max(settled_s, again_s) if progress.done else None
-                    is_settled = settles_s is not None and settles_s <= now_s
-                    shown = progress
+                    next_check_s = max(settled_s, earliest_recheck_s) if progress.done else None
+                    is_settled = next_check_s is not None and next_check_s <= now_s
+                    displayed_progress = progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
-                    only_old_left = verdict.has_worked and self._progress(_without_old(reply), earlier).done
+                    only_old_left = (
+                        verdict.has_worked and self._progress(_without_old_tasks(reply), earlier_task_ids).done
+                    )
                     only_verdict_left = verdict.may_await_worker and progress.done and settled_s <= now_s
                     if not is_settled and (unstable := settling.unstable(now_s)):
-                        shown = self._progress(reply, earlier, unstable)
+                        displayed_progress = self._progress(reply, earlier_task_ids, unstable)
                     failures.report(reply)
-                    live.show(Progress((*shown.lines, *serving)))
-                    if self._is_held_by_fault(progress, reply):
+                    live.show(Progress((*displayed_progress.lines, *serving_lines)))
+                    if self._is_blocked_by_fault(progress, reply):
                         self._check_serving(cluster)
-                    progress = _as_judged(progress, verdict)
+                    progress = _with_verdict(progress, verdict)
                     if progress.failed or self._is_hopeless(progress, reply):
                         raise self._failure(cluster, failures, progress, reply)
-                    if verdict.has_failed and reply.revision >= verdict.revision and not _goes_back(progress, reply):
+                    if (
+                        verdict.has_failed
+                        and reply.revision >= verdict.revision
+                        and not _is_rolling_back(progress, reply)
+                    ):
                         if any(line.mark in _FAILING for line in progress.lines):
                             raise self._failure(cluster, failures, progress, reply)
                         raise CommandFailed(self.operation, escape_controls(verdict.release.message), EXIT_TASKS_FAILED)
                     if self.stops and progress.done:
                         return ""
                     if is_settled and not verdict.allows_success:
-                        settles_s = again_s = time.monotonic() + CHECK_AGAIN_S
+                        next_check_s = earliest_recheck_s = time.monotonic() + CHECK_AGAIN_S
                     elif is_settled:
                         line = self._serving_line(cluster)
-                        if serving or line.mark != "done":
-                            serving = (line,)
-                            live.show(Progress((*shown.lines, line)))
+                        if serving_lines or line.mark != "done":
+                            serving_lines = (line,)
+                            live.show(Progress((*displayed_progress.lines, line)))
                         if line.mark == "done":
                             return ""
-                        settles_s = again_s = time.monotonic() + CHECK_AGAIN_S
-                    if settles_s != before_s:
+                        next_check_s = earliest_recheck_s = time.monotonic() + CHECK_AGAIN_S
+                    if next_check_s != previous_check_s:
                         break  # restart the watch with the new deadline
             except WaitedTooLong:
-                if settles_s is None and only_old_left and self._serving_line(cluster).mark == "done":
+                if next_check_s is None and only_old_left and self._serving_line(cluster).mark == "done":
                     return "old tasks are still stopping"
-                if settles_s is None or settles_s > deadline_s:
+                if next_check_s is None or next_check_s > deadline_s:
                     if only_verdict_left and self._serving_line(cluster).mark == "done":
                         return ""
                     raise
-                settles_s = None  # one more listing: this process may have stalled, or lost its watch
+                next_check_s = None  # one more listing: this process may have stalled, or lost its watch
 
     def _ends_early(self, reply: control_pb2.ListTasksReply, verdict: Verdict) -> bool:
         """Returns whether another deploy followed this release after it had succeeded.
@@ -174,7 +182,7 @@ class FollowedRollout:
         Raises CommandFailed for any other concurrent change or removal.
         """
         try:
-            self._check_ours(reply)
+            self._check_not_overtaken(reply)
         except CommandFailed as failure:
             verdict.poll(now=True)
             if verdict.has_failed and failure.exit_code == EXIT_OVERTAKEN:
@@ -195,24 +203,29 @@ class FollowedRollout:
         }
 
     def _progress(
-        self, reply: control_pb2.ListTasksReply, earlier: Collection[str], unstable: Collection[str] = ()
+        self, reply: control_pb2.ListTasksReply, earlier_task_ids: Collection[str], unstable: Collection[str] = ()
     ) -> Progress:
         """Returns the progress of the services that the command waits for."""
-        progress = deploy_progress(reply, self.changed, earlier, unstable, awaits_removals=bool(self.generation))
+        progress = deploy_progress(
+            reply, self.changed, earlier_task_ids, unstable, awaits_removals=bool(self.generation)
+        )
         if self.only_services:
-            named = (service for service in reply.services if service.meta.name in self.services)
+            selected_services = (service for service in reply.services if service.meta.name in self.services)
             names = {
                 *self.services,
-                *(dependency.service for service in named for dependency in service.transition.depends_on),
+                *(dependency.service for service in selected_services for dependency in service.transition.depends_on),
             }
             return Progress(tuple(line for line in progress.lines if line.name in names))
         if not self.only_changed:
             return progress
-        changed = (service for service in reply.services if service.meta.name in self.changed)
-        names = {*self.changed, *(dependency.service for service in changed for dependency in service.spec.depends_on)}
+        changed_services = (service for service in reply.services if service.meta.name in self.changed)
+        names = {
+            *self.changed,
+            *(dependency.service for service in changed_services for dependency in service.spec.depends_on),
+        }
         return Progress(tuple(line for line in progress.lines if line.name in names))
 
-    def _is_held_by_fault(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
+    def _is_blocked_by_fault(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
         """Returns whether a fault blocks an unfinished service. Other faults are reported when all are done."""
         waited_for = {f"{self.request.app}/{line.name}" for line in progress.lines if line.mark != "done"}
         return any(
@@ -243,31 +256,32 @@ class FollowedRollout:
         Unrelated earlier failures are reported when the other services are done.
         """
         unfinished = {line.name for line in progress.lines if line.mark == "going"}
-        needed = {
+        needed_services = {
             dependency.service
             for service in reply.services
             if service.meta.name in unfinished
             for dependency in _dependencies(service)
         }
         return any(
-            line.mark == "failed" and (line.name in self.changed or line.name in needed) for line in progress.lines
+            line.mark == "failed" and (line.name in self.changed or line.name in needed_services)
+            for line in progress.lines
         )
 
-    def _check_ours(self, reply: control_pb2.ListTasksReply) -> None:
+    def _check_not_overtaken(self, reply: control_pb2.ListTasksReply) -> None:
         """Raises CommandFailed if somebody else has removed or changed the awaited services."""
         by_name = {service.meta.name: service for service in reply.services}
         if self.generation:
-            later = [service for service in by_name.values() if service.deployed > self.generation]
-            if later:
-                names = ", ".join(sorted(service.meta.name for service in later))
+            redeployed_services = [service for service in by_name.values() if service.deployed > self.generation]
+            if redeployed_services:
+                names = ", ".join(sorted(service.meta.name for service in redeployed_services))
                 message = (
                     f"another deploy of {self.request.app} has changed {names} in the meantime; that one continues"
                 )
                 raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
         removed = sorted(name for name in self.services if name not in by_name or by_name[name].removing)
         if removed:
-            what = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
-            raise CommandFailed(self.operation, f"{what} was removed meanwhile", EXIT_REMOVED)
+            subject = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
+            raise CommandFailed(self.operation, f"{subject} was removed meanwhile", EXIT_REMOVED)
         if toggled := sorted(name for name in self.services if by_name[name].stopped != self.stops):
             message = f"somebody has {'started' if self.stops else 'stopped'} {', '.join(toggled)} meanwhile"
             raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
@@ -281,11 +295,11 @@ class FollowedRollout:
         line = by_mark.get("failed") or by_mark.get("back") or by_mark["paused"]
         if line.mark != "paused" and (task := failed_task(reply.tasks, line.name)) is not None:
             failures.close_with(task)
-            if (known := problems_if_known(cluster)) is not None:
-                warn_of_causes(known.problems, {task.service_id})
+            if (problems_reply := problems_if_known(cluster)) is not None:
+                warn_of_causes(problems_reply.problems, {task.service_id})
         if line.mark == "failed":
-            why = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
-            message = f"{line.name}: {why}{_describe_dependants(line, reply)}; see: fairway logs {app}/{line.name}"
+            cause = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
+            message = f"{line.name}: {cause}{_describe_dependants(line, reply)}; see: fairway logs {app}/{line.name}"
             failed = {entry.name for entry in progress.lines if entry.mark in _FAILING}
             return ServicesFailed(self.operation, message, failed)
         if line.mark == "back":
@@ -294,13 +308,13 @@ class FollowedRollout:
         return CommandFailed(self.operation, f"{line.name}: {'; '.join(line.reasons) or 'paused'}", EXIT_PAUSED)
 
 
-def _as_judged(progress: Progress, verdict: Verdict) -> Progress:
+def _with_verdict(progress: Progress, verdict: Verdict) -> Progress:
     """Marks failed services as still in progress while the leader has yet to decide on them."""
     undecided = {line.name for line in progress.lines if line.mark == "failed" and verdict.decides(line.name)}
     return Progress(tuple(replace(line, mark="going") if line.name in undecided else line for line in progress.lines))
 
 
-def _goes_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
+def _is_rolling_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
     """Returns whether a service is rolling back on its own, or has done so while others are still rolling out."""
     names = {line.name for line in progress.lines if line.mark == "going"}
     unfinished = [service for service in reply.services if service.meta.name in names]
@@ -314,7 +328,7 @@ def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
     return [*service.spec.depends_on, *service.transition.depends_on]
 
 
-def _without_old(reply: control_pb2.ListTasksReply) -> control_pb2.ListTasksReply:
+def _without_old_tasks(reply: control_pb2.ListTasksReply) -> control_pb2.ListTasksReply:
     return control_pb2.ListTasksReply(
         services=[service for service in reply.services if not (service.removing or service.transition.retiring)],
         tasks=[task for task in reply.tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING],
@@ -328,53 +342,64 @@ class _Failures:
         self._cluster = cluster
         self._live = live
         self._services = services
-        self._seen: set[str] | None = None  # ids of tasks that have ended
-        self._kinds: set[tuple[str, int]] = set()  # services and exit codes
+        self._ended_task_ids: set[str] | None = None  # None until the first listing
+        self._reported_failures: set[tuple[str, int]] = set()  # (service, exit code)
 
     def report(self, reply: control_pb2.ListTasksReply) -> None:
-        new = [
-            task for task in reply.tasks if ended(task) and self._seen is not None and task.meta.id not in self._seen
+        newly_ended = [
+            task
+            for task in reply.tasks
+            if ended(task) and self._ended_task_ids is not None and task.meta.id not in self._ended_task_ids
         ]
-        self._seen = {task.meta.id for task in reply.tasks if ended(task)}
+        self._ended_task_ids = {task.meta.id for task in reply.tasks if ended(task)}
         generations = {service.meta.id: service.generation for service in reply.services}
-        for task in new:
-            kind = task.service, task.status.exit_code
-            is_ours = task.service in self._services and task.generation == generations.get(task.service_id)
-            if is_ours and kind not in self._kinds and task.status.state == objects_pb2.TASK_STATE_FAILED:
-                self._kinds.add(kind)
+        for task in newly_ended:
+            failure_key = task.service, task.status.exit_code
+            is_current = task.service in self._services and task.generation == generations.get(task.service_id)
+            if (
+                is_current
+                and failure_key not in self._reported_failures
+                and task.status.state == objects_pb2.TASK_STATE_FAILED
+            ):
+                self._reported_failures.add(failure_key)
                 self._live.note(f"{task.meta.name} {reason(task)}", _last_lines(self._cluster, task))
 
     def close_with(self, task: objects_pb2.Task) -> None:
         """Prints the end of the task's log to standard error, unless a terminal still shows the same failure."""
-        is_shown = (task.service, task.status.exit_code) in self._kinds and self._live.stream.isatty()
-        if not is_shown and (lines := _last_lines(self._cluster, task)):
+        is_on_screen = (task.service, task.status.exit_code) in self._reported_failures and self._live.stream.isatty()
+        if not is_on_screen and (lines := _last_lines(self._cluster, task)):
             print("\n  ".join([f"{task.meta.name} wrote last:", *lines]), file=sys.stderr)
 
 
 def _describe_dependants(failed: Line, reply: control_pb2.ListTasksReply) -> str:
     """Describes what happens to the services that depend on the failed one."""
-    waiting = [
+    dependants = [
         service
         for service in reply.services
         if any(dependency.service == failed.name for dependency in _dependencies(service))
-        and not any(task.service_id == service.meta.id and _runs_as_new(task, service) for task in reply.tasks)
+        and not any(
+            task.service_id == service.meta.id and _is_current_and_placed(task, service) for task in reply.tasks
+        )
     ]
-    if not waiting:
+    if not dependants:
         return ""
-    old = {task.service_id for task in reply.tasks if task.status.ready}
-    kept = [service.meta.name for service in waiting if service.meta.id in old]
-    not_started = [service.meta.name for service in waiting if service.meta.id not in old]
+    serving_service_ids = {task.service_id for task in reply.tasks if task.status.ready}
+    on_previous_version = [service.meta.name for service in dependants if service.meta.id in serving_service_ids]
+    not_started = [service.meta.name for service in dependants if service.meta.id not in serving_service_ids]
     return "".join(
         f"; {names_text(names, 'services')} {verb}"
         for names, verb in (
-            (kept, "keeps the previous version" if len(kept) == 1 else "keep the previous version"),
+            (
+                on_previous_version,
+                "keeps the previous version" if len(on_previous_version) == 1 else "keep the previous version",
+            ),
             (not_started, "is not started" if len(not_started) == 1 else "are not started"),
         )
         if names
     )
 
 
-def _runs_as_new(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
+def _is_current_and_placed(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
     return bool(task.node_id) and task.generation == service.generation
 
 

@@ -14,7 +14,7 @@ from proto.rules.deploy_outcome import TRIES_WITH_OTHERS_MAX, tries_max
 from spec.formatting import in_tenant
 
 REASONS_SHOWN_MAX = 3  # per service
-_ENDED_FROM = objects_pb2.TASK_STATE_EXITED
+_FIRST_ENDED_STATE = objects_pb2.TASK_STATE_EXITED
 _STATES = objects_pb2.TaskState.DESCRIPTOR
 
 
@@ -44,13 +44,13 @@ class Progress:
 
 def ended(task: objects_pb2.Task) -> bool:
     """Returns whether the task has exited, failed, or been lost with its host."""
-    return task.status.state >= _ENDED_FROM
+    return task.status.state >= _FIRST_ENDED_STATE
 
 
 def deploy_progress(
     reply: control_pb2.ListTasksReply,
     changed: Container[str] = (),
-    earlier: Container[str] = (),
+    earlier_task_ids: Container[str] = (),
     unstable: Container[str] = (),
     awaits_removals: bool = False,
 ) -> Progress:
@@ -59,7 +59,7 @@ def deploy_progress(
     A service is done when its rollout has finished, no older task runs, and all desired tasks of its current generation
     are ready, or have completed and will not restart.
 
-    `changed` names the services for which a rollback is a failure. `earlier` holds the ids of tasks whose predecessors
+    `changed` names the services for which a rollback is a failure. `earlier_task_ids` are the tasks whose predecessors
     failed before the wait began; each gets one more attempt. `unstable` names services that are not done yet even if
     their tasks are ready.
     """
@@ -82,12 +82,12 @@ def deploy_progress(
             lines.append(_stop_line(service, tasks))
             continue
         stable = service.meta.name not in unstable or job_lines.is_job(service)
-        line = _service_line(service, tasks, earlier, stable)
-        kept = _kept_slots(service, tasks)
+        line = _service_line(service, tasks, earlier_task_ids, stable)
+        resumable_slots = _resumable_slots(service, tasks)
         if (
             service.HasField("rollout")
             and not service.removing
-            and not (kept and len(kept) == len(_slots(service, tasks)))
+            and not (resumable_slots and len(resumable_slots) == len(_slots(service, tasks)))
         ):
             line = with_rollout(line, service, service.meta.name in changed)
         lines.append(line if stable or line.mark != "done" else replace(line, mark="going"))
@@ -107,8 +107,8 @@ def _retirement_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]
 
 
 def _stop_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Line:
-    if left := sum(not ended(task) for task in tasks):
-        return Line(service.meta.name, "going", f"stopping, {humanize.plural(left, 'task')} left")
+    if remaining_count := sum(not ended(task) for task in tasks):
+        return Line(service.meta.name, "going", f"stopping, {humanize.plural(remaining_count, 'task')} left")
     return Line(service.meta.name, "done", "stopped")
 
 
@@ -141,11 +141,11 @@ def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Lin
 
 
 def _service_line(
-    service: objects_pb2.Service, tasks: list[objects_pb2.Task], earlier: Container[str], stable: bool
+    service: objects_pb2.Service, tasks: list[objects_pb2.Task], earlier_task_ids: Container[str], stable: bool
 ) -> Line:
     if service.removing:
-        left = sum(not ended(task) for task in tasks)
-        return Line(service.meta.name, "going", f"removing, {humanize.plural(left, 'task')} left")
+        remaining_count = sum(not ended(task) for task in tasks)
+        return Line(service.meta.name, "going", f"removing, {humanize.plural(remaining_count, 'task')} left")
     if job_lines.is_job(service):
         return job_line(service, tasks)
     if service.skipped and not service.spec.replicas and all(map(ended, tasks)):
@@ -153,41 +153,46 @@ def _service_line(
     slots = _slots(service, tasks)
     if not slots and service.spec.kind == objects_pb2.SERVICE_KIND_GLOBAL:
         return Line(service.meta.name, "going", "no task yet", ("no host that is up matches its constraints",))
-    if kept := _kept_slots(service, tasks):
-        slots = set(slots) - kept
-    wanted = len(slots)
+    if resumable_slots := _resumable_slots(service, tasks):
+        slots = set(slots) - resumable_slots
+    desired_count = len(slots)
     newest: dict[int, objects_pb2.Task] = {}
     for task in tasks:
         if task.generation != service.generation or task.slot not in slots:
             continue
         if service.stopped_generation and task.desired != objects_pb2.DESIRED_STATE_RUNNING:
             continue  # the task predates the service's last stop
-        known = newest.get(task.slot)
-        if known is None or _rank(task) > _rank(known):
+        previous = newest.get(task.slot)
+        if previous is None or _rank(task) > _rank(previous):
             newest[task.slot] = task
-    current = {task.meta.id for task in newest.values()}
-    old = [task for task in tasks if not ended(task) and task.meta.id not in current]
-    unhealthy = {task.slot for task in tasks if task.generation == service.generation and _was_unhealthy(task)}
+    current_ids = {task.meta.id for task in newest.values()}
+    old_tasks = [task for task in tasks if not ended(task) and task.meta.id not in current_ids]
+    unhealthy_slots = {task.slot for task in tasks if task.generation == service.generation and _was_unhealthy(task)}
     marks = Counter(
         _slot_mark(
-            task, task.attempt + 1 if task.meta.id in earlier else tries_max(service.spec, task.slot in unhealthy)
+            task,
+            task.attempt + 1
+            if task.meta.id in earlier_task_ids
+            else tries_max(service.spec, task.slot in unhealthy_slots),
         )
         for task in newest.values()
     )
     ready = marks["ready"] + marks["completed"]
     reasons = _reasons(newest.values())
     state = "completed" if marks["completed"] and not marks["ready"] else "ready"
-    if not stable and marks["ready"] == wanted:
+    if not stable and marks["ready"] == desired_count:
         state = "started, not stable yet"
-    if serving := sum(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in old):
-        text = f"{humanize.plural(serving, 'older task')} serving, {ready}/{wanted} new {state}"
+    if serving_count := sum(
+        task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in old_tasks
+    ):
+        text = f"{humanize.plural(serving_count, 'older task')} serving, {ready}/{desired_count} new {state}"
     else:
-        text = f"{ready}/{wanted} {state}" + (
-            f", {humanize.plural(len(old), 'older task')} still running" if old else ""
+        text = f"{ready}/{desired_count} {state}" + (
+            f", {humanize.plural(len(old_tasks), 'older task')} still running" if old_tasks else ""
         )
-    if kept:
-        text += f"; {len(kept)} more cut off, to follow on their return"
-    if ready == wanted and (not old or service.traffic.switched):
+    if resumable_slots:
+        text += f"; {len(resumable_slots)} more cut off, to follow on their return"
+    if ready == desired_count and (not old_tasks or service.traffic.switched):
         return Line(service.meta.name, "done", text)
     if marks["failed"]:
         return Line(service.meta.name, "failed", text, reasons)
@@ -216,11 +221,13 @@ def _slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Colle
     return range(1, service.spec.replicas + 1)
 
 
-def _kept_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> set[int]:
+def _resumable_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> set[int]:
     """Returns the slots whose tasks will resume when their host returns. A deploy does not wait for them."""
-    wanted = [task for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING]
-    kept = {task.slot for task in wanted if task.absence.kept and task.absence.resumable}
-    return kept and kept.intersection(_slots(service, tasks)) - {task.slot for task in wanted if not ended(task)}
+    desired_tasks = [task for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING]
+    resumable_slots = {task.slot for task in desired_tasks if task.absence.kept and task.absence.resumable}
+    return resumable_slots and resumable_slots.intersection(_slots(service, tasks)) - {
+        task.slot for task in desired_tasks if not ended(task)
+    }
 
 
 def _rank(task: objects_pb2.Task) -> tuple[bool, int, int, str]:
@@ -264,10 +271,10 @@ def _reasons(tasks: Iterable[objects_pb2.Task]) -> tuple[str, ...]:
         if _slot_mark(task) in ("ready", "completed"):
             continue
         names.setdefault(reason(task), []).append(task.meta.name)
-    shown = [f"{_list_names(task_names)} {text}" for text, task_names in names.items() if text]
-    if len(shown) > REASONS_SHOWN_MAX:
-        shown[REASONS_SHOWN_MAX:] = [f"and {len(shown) - REASONS_SHOWN_MAX} more"]
-    return tuple(shown)
+    lines = [f"{_list_names(task_names)} {text}" for text, task_names in names.items() if text]
+    if len(lines) > REASONS_SHOWN_MAX:
+        lines[REASONS_SHOWN_MAX:] = [f"and {len(lines) - REASONS_SHOWN_MAX} more"]
+    return tuple(lines)
 
 
 def _list_names(names: list[str]) -> str:
@@ -290,26 +297,28 @@ def reason(task: objects_pb2.Task) -> str:
         text += ", out of memory"
     if status.message:
         text = status.message if status.message.startswith(f"{text}; ") else f"{text}: {status.message}"
-    says_count = status.state == objects_pb2.TASK_STATE_PENDING and task.not_before_unix_ms and status.message
-    if task.attempt and not says_count:
+    message_has_count = status.state == objects_pb2.TASK_STATE_PENDING and task.not_before_unix_ms and status.message
+    if task.attempt and not message_has_count:
         text += f" (after {task.attempt} failures in a row)" if task.attempt > 1 else " (restarted)"
     return text
 
 
-def drain_progress(reply: control_pb2.ListTasksReply, node: objects_pb2.Node, why: dict[str, list[str]]) -> Progress:
+def drain_progress(
+    reply: control_pb2.ListTasksReply, node: objects_pb2.Node, pending_reasons: dict[str, list[str]]
+) -> Progress:
     """Returns a drain's progress. It is done when the node has no live tasks.
 
-    `why` maps service ids to the reasons why their tasks are pending.
+    `pending_reasons` maps service ids to the reasons why their tasks are pending.
     """
-    left: Counter[tuple[str, str]] = Counter()
+    remaining_counts: Counter[tuple[str, str]] = Counter()
     for task in reply.tasks:
         if task.node_id == node.meta.id and not ended(task):
-            left[in_tenant(f"{task.app}/{task.service}", task.meta.tenant), task.service_id] += 1
-    if not left:
+            remaining_counts[in_tenant(f"{task.app}/{task.service}", task.meta.tenant), task.service_id] += 1
+    if not remaining_counts:
         return Progress((Line(node.meta.name, "done", "no tasks left"),))
     lines = []
-    for (name, service_id), count in sorted(left.items()):
-        reasons = tuple(why.get(service_id, [])[:REASONS_SHOWN_MAX])
+    for (name, service_id), count in sorted(remaining_counts.items()):
+        reasons = tuple(pending_reasons.get(service_id, [])[:REASONS_SHOWN_MAX])
         lines.append(Line(name, "going", f"{humanize.plural(count, 'task')} left on {node.meta.name}", reasons))
     return Progress(tuple(lines))
 
@@ -352,12 +361,12 @@ def render(progress: Progress, width_columns: int, colour: bool) -> list[str]:
     longest = max((len(line.name) for line in progress.lines), default=0)
     for line in progress.lines:
         mark, mark_colour = _MARKS[line.mark]
-        body = _cut(f"{line.name.ljust(longest)}   {line.text}", width_columns - 4)
+        body = _truncate(f"{line.name.ljust(longest)}   {line.text}", width_columns - 4)
         rendered.append(f"  {paint(mark, mark_colour, colour)} {body}")
-        rendered.extend("      " + paint(_cut(text, width_columns - 6), "yellow", colour) for text in line.reasons)
+        rendered.extend("      " + paint(_truncate(text, width_columns - 6), "yellow", colour) for text in line.reasons)
     return rendered
 
 
-def _cut(text: str, width_columns: int) -> str:
+def _truncate(text: str, width_columns: int) -> str:
     text = " ".join(text.split("\n"))
     return text if len(text) <= max(1, width_columns) else text[: max(1, width_columns) - 1] + "…"

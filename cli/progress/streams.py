@@ -36,7 +36,7 @@ def follow(
     """
     last_contact_s: float | None = None
     backoff = Backoff(_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX)
-    first = True
+    is_first_attempt = True
     while True:
         opened_s = math.inf
         try:
@@ -54,9 +54,9 @@ def follow(
             if not again or failure.exit_code != EXIT_UNREACHABLE:
                 raise
             # Retry once: a new stream that a rotation or restart ends before its first reply looks like a refused one.
-            may_have_run = first and opened_s < math.inf
+            may_have_run = is_first_attempt and opened_s < math.inf
             if not may_have_run and (last_contact_s is None or time.monotonic() - last_contact_s > OUTAGE_SECONDS_MAX):
                 raise
-        first = False
+        is_first_attempt = False
         cluster.reconnect()
         time.sleep(backoff.next())

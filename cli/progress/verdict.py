@@ -51,6 +51,7 @@ class Verdict:
         return self.release.state == Release.STATE_GOING and service in self.release.changed
 
     def poll(self, *, now: bool) -> None:
+        """Asks the leader again if it has not decided yet: at most every POLL_S, or at once with `now`."""
         if self.allows_success or self.has_failed or not (now or time.monotonic() >= self._polled_s + POLL_S):
             return
         self._polled_s = time.monotonic()

@@ -37,14 +37,16 @@ class Wait:
     outage_s_max: float = OUTAGE_SECONDS_MAX
 
     def ask(self, call: Callable[[], T]) -> T:
-        """Returns the reply to a call that is safe to repeat, and reconnects while the cluster does not answer.
-        Raises CommandFailed for a refusal, or if the outage lasts too long."""
-        until_s = min(time.monotonic() + self.outage_s_max, self.deadline_s)
+        """Makes a call that is safe to repeat, reconnecting while the cluster does not answer.
+
+        Raises CommandFailed for a refusal, or if the outage lasts too long.
+        """
+        give_up_s = min(time.monotonic() + self.outage_s_max, self.deadline_s)
         while True:
             try:
                 return call()
             except CommandFailed as failure:
-                if failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or time.monotonic() > until_s:
+                if failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or time.monotonic() > give_up_s:
                     raise
             time.sleep(RECONNECT_PAUSE_S)
             self.cluster.reconnect()
@@ -73,7 +75,7 @@ def waiting(
     outage_s_max: float = OUTAGE_SECONDS_MAX,
     on_timeout: Callable[[], None] = lambda: None,
 ) -> Iterator[Wait]:
-    """Surrounds a command's wait. `continues` is a sentence that says what goes on without the command.
+    """Yields a Wait for a command. `continues` is a sentence that says what goes on if the command stops waiting.
 
     WaitedTooLong becomes CommandFailed with EXIT_TIMED_OUT. Ctrl-C prints the sentence and is raised again, so that
     the command ends with EXIT_INTERRUPTED.

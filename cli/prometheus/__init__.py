@@ -1,1 +1,1 @@
-"""Files for Prometheus and Grafana, which `fairway metrics --print` hands out."""
+"""Holds the Prometheus and Grafana files that `fairway metrics --print` prints."""

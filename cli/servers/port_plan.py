@@ -14,7 +14,7 @@ from spec.formatting import names_text
 
 TCP = "TCP"
 UDP = "UDP"
-HUBS_MAX = 5  # every other host is checked against the first hosts only
+HUBS_MAX = 5  # only pairs that include one of the first HUBS_MAX hosts are checked
 LINES_MAX = 20
 
 
@@ -40,12 +40,14 @@ class Contact:
 
     peer: Peer
     join_port: int = ports.JOIN
-    api_port: int = 0  # of a member that new hosts reach directly
+    api_port: int = 0  # set if the contact is a member that new hosts reach directly
     raft_port: int = 0
 
 
 @dataclass(frozen=True)
 class Path:
+    """Describes one port that `source` must reach on `target`."""
+
     source: Peer
     target: Peer
     protocol: str
@@ -55,8 +57,8 @@ class Path:
 
 def overlay_ports(network: objects.NetworkSettings, addresses: Iterable[str], *, strict: bool) -> tuple[int, ...]:
     """Returns the UDP ports that will carry the traffic of tasks. A strict cluster encrypts on the internet."""
-    turns_on = strict and not network.encryption and any(map(is_on_internet, addresses))
-    if turns_on or network.encryption == objects.ENCRYPTION_WIREGUARD:
+    enables_encryption = strict and not network.encryption and any(map(is_on_internet, addresses))
+    if enables_encryption or network.encryption == objects.ENCRYPTION_WIREGUARD:
         return ports.WIREGUARD, ports.WIREGUARD + 1
     return (network.vxlan_port or ports.VXLAN,)
 
@@ -87,9 +89,9 @@ def describe(closed: Iterable[Path]) -> list[str]:
     for path in sorted(closed, key=lambda path: (path.source.name, path.target.name, path.protocol, path.port)):
         pairs.setdefault((path.source, path.target), []).append(path)
     lines = []
-    for (source, target), found in pairs.items():
-        listed = names_text([f"{path.protocol} {path.port}" for path in found], "ports", len(found))
-        lines.append(f"{source.name} does not reach {target.name} at {target.address} on {listed}")
+    for (source, target), closed_paths in pairs.items():
+        ports_text = names_text([f"{path.protocol} {path.port}" for path in closed_paths], "ports", len(closed_paths))
+        lines.append(f"{source.name} does not reach {target.name} at {target.address} on {ports_text}")
     if len(lines) > LINES_MAX:
         return [*lines[:LINES_MAX], f"and {len(lines) - LINES_MAX} more pairs of hosts"]
     return lines

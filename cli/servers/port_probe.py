@@ -109,8 +109,8 @@ class Probe:
 
     def values(self, key: str) -> set[str]:
         """Returns the values that the program has reported for a key so far."""
-        for reported, value in self._script.poll():
-            self._reports.setdefault(reported, set()).add(value)
+        for report_key, value in self._script.poll():
+            self._reports.setdefault(report_key, set()).add(value)
         return self._reports.get(key, set())
 
     def is_past(self, key: str) -> bool:
@@ -158,8 +158,8 @@ class Probes:
         """
         source_port = self._source_ports[len(self.running)]
         numbers = (LIFE_S_MAX, ROUNDS, source_port, self._source_ports[0], self._source_ports[-1])
-        listed = ",".join(map(str, listening_ports))
-        arguments = [ssh_scripts.report_prefix(), *map(str, numbers), listed, *destinations]
+        port_list = ",".join(map(str, listening_ports))
+        arguments = [ssh_scripts.report_prefix(), *map(str, numbers), port_list, *destinations]
         script = ssh_scripts.Script(f"check {name}", url, 'LC_ALL=C exec perl - "$@"', arguments)
         probe = self._resources.enter_context(contextlib.closing(Probe(script, source_port)))
         script.send(_PROGRAM)
@@ -177,9 +177,9 @@ class Probes:
         for probe in probes:
             probe.finish()
         _wait(lambda: all(probe.has_ended for probe in probes))  # fairwayd needs the ports that they listen on
-        failed = {name for name, probe in self.running.items() if not probe.values("done")}
-        judged = (path for path in paths if failed.isdisjoint((path.source.name, path.target.name)))
-        return [path for path in judged if not self._is_open(path)]
+        failed_hosts = {name for name, probe in self.running.items() if not probe.values("done")}
+        conclusive_paths = (path for path in paths if failed_hosts.isdisjoint((path.source.name, path.target.name)))
+        return [path for path in conclusive_paths if not self._is_open(path)]
 
     def has_arrived(self, path: Path) -> bool:
         """Returns whether the path's packets have come as far as the target's own firewall."""

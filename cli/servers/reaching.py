@@ -1,6 +1,6 @@
-"""Puts the addresses at which the user reaches the hosts into the cluster, into contexts and into tokens.
+"""Adds the addresses at which the user reaches the hosts to host labels, contexts and tokens.
 
-A host whose provider translates addresses knows only its private one. The user's `ssh` knows the public one.
+A host behind its provider's NAT knows only its private address. The user's `ssh` knows the public one.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def _is_usable_elsewhere(host: str) -> bool:
     return not is_loopback(host) and not is_metadata(host)
 
 
-def _addresses_behind(url: str) -> list[str]:
+def _ssh_addresses(url: str) -> list[str]:
     """Returns the IP addresses that ssh connects to, IPv4 first. Through a jump host, there are none."""
     destination = ssh.Destination.parse(url)
     if destination.settings().has_proxy:
@@ -41,7 +41,7 @@ def _addresses_behind(url: str) -> list[str]:
 
 
 def record_address(cluster: Cluster, url: str, node_id: str, *, overwrite: bool) -> objects_pb2.Node | None:
-    """Labels a host that has a private address with the address that ssh used, if that is another. Returns the node.
+    """Labels a privately addressed host with the address that ssh used, if that differs. Returns the node.
 
     A failure is only a warning, since the host has joined.
     """
@@ -51,9 +51,13 @@ def record_address(cluster: Cluster, url: str, node_id: str, *, overwrite: bool)
         node = next((node for node in nodes if node.meta.id == node_id), None)
         if node is None or is_on_internet(own_address(node)):
             return node
-        found = _addresses_behind(url)
-        if found and own_address(node) not in found and (overwrite or CLIENT_ADDRESS_LABEL not in node.meta.labels):
-            request = control_pb2.UpdateNodeRequest(node=node_id, set_labels={CLIENT_ADDRESS_LABEL: found[0]})
+        addresses = _ssh_addresses(url)
+        if (
+            addresses
+            and own_address(node) not in addresses
+            and (overwrite or CLIENT_ADDRESS_LABEL not in node.meta.labels)
+        ):
+            request = control_pb2.UpdateNodeRequest(node=node_id, set_labels={CLIENT_ADDRESS_LABEL: addresses[0]})
             return cluster.ask(operation, repeatable=True).UpdateNode(request).node
         return node
     except CommandFailed as failure:
@@ -66,37 +70,48 @@ def add_to_context(target: Target, url: str, node: objects_pb2.Node) -> None:
     if target.folder is None or node.role != objects_pb2.NODE_ROLE_VOTER:
         return
     try:
-        known = contexts.read(target.folder)
-        context = known.find(target.context)
+        stored_contexts = contexts.read(target.folder)
+        context = stored_contexts.find(target.context)
         if context.is_ssh:
-            contexts.append_address(known, context.name, url)
-        elif context.addresses[0] not in contexts.voters_of(known, context):
+            contexts.append_address(stored_contexts, context.name, url)
+        elif context.addresses[0] not in contexts.voters_of(stored_contexts, context):
             name = ssh.Destination.parse(url).host_name()
-            contexts.append_address(known, context.name, host_port_text(name, node.api_port))
+            contexts.append_address(stored_contexts, context.name, host_port_text(name, node.api_port))
     except CommandFailed as failure:
         output.warn(f"{node.meta.name} was not added to the context {target.context}: {failure}")
 
 
 def refresh_context(cluster: Cluster) -> None:
-    """Connects again, which stores the new voters in the context before the one that it knew can fail."""
+    """Reconnects, so that the context learns the new voters before the only one that it knows can fail."""
     if cluster.target.folder is not None and cluster.target.pem:
-        with contextlib.suppress(CommandFailed), contextlib.closing(cluster.successor(failed=False)) as again:
-            again.open("update the context")
+        with contextlib.suppress(CommandFailed), contextlib.closing(cluster.successor(failed=False)) as connection:
+            connection.open("update the context")
 
 
 def with_context_addresses(text: str, target: Target) -> str:
     """Returns a token or invitation that also has the addresses at which this machine reaches the cluster."""
     ticket = _ticket_in(text)
-    own = [deepcopy(address) for address in ticket.addresses]
-    if not own:
+    ticket_addresses = [deepcopy(address) for address in ticket.addresses]
+    if not ticket_addresses:
         return text
-    hosts = [host for host in _hosts_of(target, own[0].api_port) if all(host != address.host for address in own)]
-    added = [VoterAddress(host=host, api_port=own[0].api_port, join_port=own[0].join_port) for host in hosts]
+    hosts = [
+        host
+        for host in _hosts_of(target, ticket_addresses[0].api_port)
+        if all(host != address.host for address in ticket_addresses)
+    ]
+    new_addresses = [
+        VoterAddress(host=host, api_port=ticket_addresses[0].api_port, join_port=ticket_addresses[0].join_port)
+        for host in hosts
+    ]
     # Clients try the addresses in turn, and a private one costs an outsider some seconds.
-    ordered = [*own, *added] if any(is_on_internet(address.host) for address in own) else _alternating(added, own)
+    ordered = (
+        [*ticket_addresses, *new_addresses]
+        if any(is_on_internet(address.host) for address in ticket_addresses)
+        else _interleave(new_addresses, ticket_addresses)
+    )
     del ticket.addresses[:]
     ticket.addresses.extend(ordered[: tickets.ADDRESSES_MAX])
-    return tickets.encode(tickets.kind_of(text), ticket) if added else text
+    return tickets.encode(tickets.kind_of(text), ticket) if new_addresses else text
 
 
 def private_note(text: str) -> str:
@@ -114,21 +129,24 @@ def _ticket_in(text: str) -> Ticket:
         return Ticket()
 
 
-def _alternating(first: Sequence[VoterAddress], second: Sequence[VoterAddress]) -> list[VoterAddress]:
+def _interleave(first: Sequence[VoterAddress], second: Sequence[VoterAddress]) -> list[VoterAddress]:
     return [row[index] for index in range(max(len(first), len(second))) for row in (first, second) if index < len(row)]
 
 
 def _hosts_of(target: Target, api_port: int) -> list[str]:
-    """Returns the hosts in a target that did not come from the cluster. At another port, the join port is unknown."""
+    """Returns the target's hosts that were not learned from the cluster.
+
+    A host with a port other than `api_port` is skipped, because its join port is unknown.
+    """
     if target.is_ssh:
-        return list(dict.fromkeys(host for url in target.addresses for host in _addresses_behind(url)[:1]))
+        return list(dict.fromkeys(host for url in target.addresses for host in _ssh_addresses(url)[:1]))
     if target.folder is None:
         return []
     try:
-        known = contexts.read(target.folder)
-        context = known.find(target.context)
-        voters = contexts.voters_of(known, context)
-        places = [host_port(address) for address in context.addresses if address not in voters]
+        stored_contexts = contexts.read(target.folder)
+        context = stored_contexts.find(target.context)
+        voters = contexts.voters_of(stored_contexts, context)
+        endpoints = [host_port(address) for address in context.addresses if address not in voters]
     except CommandFailed:
         return []
-    return list(dict.fromkeys(host for host, port in places if port == api_port and _is_usable_elsewhere(host)))
+    return list(dict.fromkeys(host for host, port in endpoints if port == api_port and _is_usable_elsewhere(host)))

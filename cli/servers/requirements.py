@@ -33,8 +33,8 @@ def unmet(facts: Mapping[str, str], *, builds: bool) -> Iterator[str]:
     if (architecture := facts.get("architecture")) and architecture not in ARCHITECTURES:
         yield f"Fairway runs on {' and '.join(ARCHITECTURES)}, and this system is {architecture}"
     for key, minimum in (("python", PYTHON_MIN), ("glibc", GLIBC_MIN)):
-        found = re.search(r"(\d+)\.(\d+)", facts.get(key, ""))
-        if found and (int(found[1]), int(found[2])) < minimum:
+        match = re.search(r"(\d+)\.(\d+)", facts.get(key, ""))
+        if match and (int(match[1]), int(match[2])) < minimum:
             yield f"its system is too old ({facts[key]}); hosts need Debian 12, Ubuntu 24.04 or later"
             break
     free_kib = facts.get("free-kib", "")

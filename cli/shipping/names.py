@@ -21,15 +21,15 @@ def volume_name(path: Path, written: str, project: Path, *, file: bool = False) 
     """
     parts = _parts(path, written, project)
     if file:
-        plain = len(parts) == 1 and all(map(_PLAIN.fullmatch, parts[0].split(".")))
+        is_plain = len(parts) == 1 and all(map(_PLAIN.fullmatch, parts[0].split(".")))
     else:
-        plain = bool(parts) and all(map(_PLAIN.fullmatch, parts))
-    words = [re.sub(r"[^A-Za-z0-9._-]+", "-", part).strip(".-") for part in parts]
-    name = ".".join([_FILE if file else _FOLDER, *filter(None, words)])
-    if plain and len(name) <= _NAME_LENGTH_MAX:
+        is_plain = bool(parts) and all(map(_PLAIN.fullmatch, parts))
+    safe_parts = [re.sub(r"[^A-Za-z0-9._-]+", "-", part).strip(".-") for part in parts]
+    name = ".".join([_FILE if file else _FOLDER, *filter(None, safe_parts)])
+    if is_plain and len(name) <= _NAME_LENGTH_MAX:
         return name
-    hashed = hashlib.sha256("/".join(parts).encode(errors="surrogateescape")).hexdigest()[:_HASH_LENGTH]
-    return f"{name[: _NAME_LENGTH_MAX - _HASH_LENGTH - 1].rstrip('.-')}-{hashed}"
+    digest = hashlib.sha256("/".join(parts).encode(errors="surrogateescape")).hexdigest()[:_HASH_LENGTH]
+    return f"{name[: _NAME_LENGTH_MAX - _HASH_LENGTH - 1].rstrip('.-')}-{digest}"
 
 
 def may_be_of_path(name: str) -> bool:

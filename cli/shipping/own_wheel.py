@@ -33,9 +33,8 @@ def own_wheel(root: Path = ROOT) -> Iterator[Path]:
             if (root / "setup.py").exists():
                 wheel = _build(root, Path(folder))
             else:
-                wheel = next(root.glob("fairway-*.whl"), None) or _repack(
-                    root, Path(folder)
-                )  # the light client bundles a wheel
+                # The light client bundles a wheel.
+                wheel = next(root.glob("fairway-*.whl"), None) or _repack(root, Path(folder))
         except (OSError, subprocess.SubprocessError) as error:
             raise CommandFailed("pack this version of Fairway", str(error)) from error
         yield wheel
@@ -49,12 +48,12 @@ def require_current(operation: str, own_version: str, cluster_versions: Sequence
     """Raises CommandFailed if a new host would get an older version than any host of its cluster has."""
     oldest = min(filter(version_numbers, cluster_versions), key=version_numbers, default="")
     if is_newer(oldest, own_version):
-        why = f"the cluster has Fairway {oldest}, and this client has only {own_version}"
-        raise CommandFailed(operation, f"{why}; upgrade the client, or give --from")
+        reason = f"the cluster has Fairway {oldest}, and this client has only {own_version}"
+        raise CommandFailed(operation, f"{reason}; upgrade the client, or give --from")
 
 
 def _build(source: Path, folder: Path) -> Path:
-    """Builds the wheel. The same source always gives the same bytes, by which a repeated upgrade finds its run."""
+    """Builds the wheel reproducibly, because a repeated upgrade finds its earlier run by the wheel's bytes."""
     code = "import building, pathlib, sys; building.build_full_wheel(pathlib.Path(sys.argv[1]))"
     environment = os.environ | {"SOURCE_DATE_EPOCH": str(ZIP_EPOCH_UNIX_S)}
     command = [sys.executable, "-c", code, str(folder)]

@@ -16,7 +16,7 @@ from proto.packages_pb2 import FairwayPackage
 from spec.formatting import names_text
 
 OPERATION = "upgrade Fairway"
-BESIDE_BYTES_MAX = 4096  # for a .sha256 or .sig file
+BESIDE_BYTES_MAX = 4096  # the most that is read of a .sha256 or .sig file
 
 
 def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> PackedFiles:
@@ -24,28 +24,28 @@ def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> Pac
     try:
         if path.exists() and not path.is_file():
             raise CommandFailed(OPERATION, f"{path} is not a regular file", EXIT_USAGE)
-        if not _start_of(path).startswith((DEB_MAGIC, WHEEL_MAGIC)):
-            why = f"{path} is no Debian package and no wheel; without a file, hosts get the version of this client"
-            raise CommandFailed(OPERATION, why, EXIT_USAGE)
+        if not _read_head(path).startswith((DEB_MAGIC, WHEEL_MAGIC)):
+            message = f"{path} is no Debian package and no wheel; without a file, hosts get the version of this client"
+            raise CommandFailed(OPERATION, message, EXIT_USAGE)
         package.name = path.name
         package.sha256 = _expected_digest(path, sha256)
         with contextlib.suppress(FileNotFoundError):
-            package.signature = _start_of(Path(f"{path}.sig"))
+            package.signature = _read_head(Path(f"{path}.sig"))
         if (size_bytes := path.stat().st_size) > PACKAGE_BYTES_MAX:
-            why = (
+            message = (
                 f"{path} has {humanize.size(size_bytes)}; "
                 f"the maximum for a package is {humanize.size(PACKAGE_BYTES_MAX)}"
             )
-            raise CommandFailed(OPERATION, why)
+            raise CommandFailed(OPERATION, message)
         build = identify(path)
         packed = pack_file(path)
     except OSError as error:
         raise CommandFailed(OPERATION, f"{error.filename or path}: {error.strerror}", EXIT_USAGE) from error
     except CannotPack as error:
         raise CommandFailed(OPERATION, str(error)) from error
-    if (found := packed.tree.entries[-1].content.hex()) != package.sha256:
+    if (actual_digest := packed.tree.entries[-1].content.hex()) != package.sha256:
         packed.close()
-        raise CommandFailed(OPERATION, f"{path} is damaged: its SHA-256 is {found}, not {package.sha256!r}")
+        raise CommandFailed(OPERATION, f"{path} is damaged: its SHA-256 is {actual_digest}, not {package.sha256!r}")
     package.files_digest = packed.digest
     package.version = build.version
     package.build = build.digest
@@ -54,19 +54,19 @@ def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> Pac
 
 def check_hosts(nodes: Sequence[objects_pb2.Node], path: Path, size_bytes: int) -> None:
     """Refuses a package that an older host would reject only after the run has begun."""
-    old = _hosts_without(nodes, objects_pb2.BUILD_FEATURE_LARGE_PACKAGES)
-    if old and size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
+    old_hosts = _hosts_without(nodes, objects_pb2.BUILD_FEATURE_LARGE_PACKAGES)
+    if old_hosts and size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
         raise CommandFailed(
             OPERATION,
-            f"{path} has {humanize.size(size_bytes)}, and the version on {names_text(old, 'hosts')} takes at most "
-            f"{humanize.size(OLDER_HOST_PACKAGE_BYTES_MAX)}; "
+            f"{path} has {humanize.size(size_bytes)}, and the version on {names_text(old_hosts, 'hosts')} takes at "
+            f"most {humanize.size(OLDER_HOST_PACKAGE_BYTES_MAX)}; "
             "use a package of Fairway 0.13.2 or later, which is smaller",
         )
-    old = _hosts_without(nodes, objects_pb2.BUILD_FEATURE_WHEELS)
-    if old and _start_of(path).startswith(WHEEL_MAGIC):
+    old_hosts = _hosts_without(nodes, objects_pb2.BUILD_FEATURE_WHEELS)
+    if old_hosts and _read_head(path).startswith(WHEEL_MAGIC):
         raise CommandFailed(
             OPERATION,
-            f"the version on {names_text(old, 'hosts')} can only be upgraded with a Debian package; "
+            f"the version on {names_text(old_hosts, 'hosts')} can only be upgraded with a Debian package; "
             "build one with `./run package`, and give it to this command",
         )
 
@@ -75,16 +75,16 @@ def _hosts_without(nodes: Sequence[objects_pb2.Node], feature: objects_pb2.Build
     return sorted(node.meta.name for node in nodes if feature not in node.description.build_features)
 
 
-def _expected_digest(path: Path, given: str | None) -> str:
-    if given is None:
+def _expected_digest(path: Path, digest_text: str | None) -> str:
+    if digest_text is None:
         try:
-            given = _start_of(Path(f"{path}.sha256")).decode(errors="replace")
+            digest_text = _read_head(Path(f"{path}.sha256")).decode(errors="replace")
         except FileNotFoundError:
-            why = f"there is no {path}.sha256: copy it with the package, or give --sha256"
-            raise CommandFailed(OPERATION, why, EXIT_USAGE) from None
-    return given.strip().partition(" ")[0].lower().removeprefix("sha256:")
+            message = f"there is no {path}.sha256: copy it with the package, or give --sha256"
+            raise CommandFailed(OPERATION, message, EXIT_USAGE) from None
+    return digest_text.strip().partition(" ")[0].lower().removeprefix("sha256:")
 
 
-def _start_of(path: Path) -> bytes:
+def _read_head(path: Path) -> bytes:
     with path.open("rb") as file:
         return file.read(BESIDE_BYTES_MAX)

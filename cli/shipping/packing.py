@@ -67,7 +67,7 @@ class PackedFiles:
     manifest: bytes
     config: bytes
     layer: IO[bytes]
-    file: str  # name of a single file; empty: a folder
+    file: str  # the name of a single packed file, or "" for a folder
     file_count: int = 0
     size_bytes: int = 0
     left_out: list[str] = field(default_factory=list)  # sockets and devices
@@ -95,22 +95,22 @@ class PackedFiles:
 
 
 def pack(
-    path: Path, shown: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()
+    path: Path, display_name: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()
 ) -> PackedFiles:
-    """Packs a file or folder, which messages refer to as `shown`.
+    """Packs a file or folder, which messages refer to as `display_name`.
 
     Files owned by `owners` (by default the current user) will belong to the container's user. `mount_points` are
     subfolders to add if they are missing. Raises CannotPack, or OSError if the path does not exist.
     """
     owners = own_users() if owners is None else owners
     if path.is_dir():
-        found, left_out = _survey(path, shown)
-        return _pack_entries(path, shown, found, "", owners, left_out, mount_points)
+        entries, left_out = _scan_folder(path, display_name)
+        return _pack_entries(path, display_name, entries, "", owners, left_out, mount_points)
     info = path.stat()
     if not stat.S_ISREG(info.st_mode):
-        raise CannotPack(f"{shown} is neither a file nor a folder")
-    _check_size([PackEntry(b"", info)], shown)
-    return _pack_entries(path, shown, [PackEntry(b"", info)], path.name, owners, [])
+        raise CannotPack(f"{display_name} is neither a file nor a folder")
+    _check_size([PackEntry(b"", info)], display_name)
+    return _pack_entries(path, display_name, [PackEntry(b"", info)], path.name, owners, [])
 
 
 def pack_file(path: Path) -> PackedFiles:
@@ -120,18 +120,18 @@ def pack_file(path: Path) -> PackedFiles:
 
 def pack_empty_file(name: str) -> PackedFiles:
     """Packs an empty file that only the container's user may read, since such files often store certificates."""
-    with _LayerWriter() as writing:
-        writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
-        writing.add(os.fsencode(name), ShippedEntry.KIND_FILE, 0o600, OWNER_ID, OWNER_ID, hashlib.sha256().digest())
-        return writing.packed(name, [])
+    with _LayerWriter() as writer:
+        writer.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
+        writer.add(os.fsencode(name), ShippedEntry.KIND_FILE, 0o600, OWNER_ID, OWNER_ID, hashlib.sha256().digest())
+        return writer.packed(name, [])
 
 
 def pack_empty_folder(mount_points: Iterable[Path] = ()) -> PackedFiles:
     """Packs an empty folder owned by the container's user."""
-    with _LayerWriter() as writing:
-        writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
-        writing.add_folders(mount_points)
-        return writing.packed("", [])
+    with _LayerWriter() as writer:
+        writer.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
+        writer.add_folders(mount_points)
+        return writer.packed("", [])
 
 
 def own_users() -> frozenset[int]:
@@ -143,18 +143,18 @@ def own_users() -> frozenset[int]:
     return frozenset(users)
 
 
-def _survey(root: Path, shown: str) -> tuple[list[PackEntry], list[str]]:
+def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[str]]:
     """Returns a folder's entries in packing order, and the special files that are skipped."""
-    found = [PackEntry(b"", root.stat())]
+    entries = [PackEntry(b"", root.stat())]
     left_out = list[str]()
     unreadable = list[str]()
 
-    def below(folder: bytes, path: bytes, depth: int) -> None:
+    def scan(folder: bytes, path: bytes, depth: int) -> None:
         if depth > DEPTH_MAX:
-            raise CannotPack(f"{shown}/{os.fsdecode(path)} is nested more than {DEPTH_MAX} folders deep")
+            raise CannotPack(f"{display_name}/{os.fsdecode(path)} is nested more than {DEPTH_MAX} folders deep")
         try:
-            with os.scandir(folder) as entries:
-                names = sorted(entry.name for entry in entries)
+            with os.scandir(folder) as listing:
+                names = sorted(entry.name for entry in listing)
         except PermissionError:
             unreadable.append(os.fsdecode(path) or ".")
             return
@@ -167,38 +167,38 @@ def _survey(root: Path, shown: str) -> tuple[list[PackEntry], list[str]]:
             if stat.S_ISREG(info.st_mode) and not os.access(absolute, os.R_OK, effective_ids=_EFFECTIVE_IDS):
                 unreadable.append(os.fsdecode(relative))
             elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
-                found.append(PackEntry(relative, info))
-                if len(found) > MOUNT_FILES_MAX:
-                    _refuse_count(root, shown)
+                entries.append(PackEntry(relative, info))
+                if len(entries) > MOUNT_FILES_MAX:
+                    _refuse_count(root, display_name)
                 if stat.S_ISDIR(info.st_mode):
-                    below(absolute, relative, depth + 1)
+                    scan(absolute, relative, depth + 1)
             else:
                 left_out.append(os.fsdecode(relative))
 
-    below(os.fsencode(os.path.realpath(root)), b"", 0)
+    scan(os.fsencode(os.path.realpath(root)), b"", 0)
     if unreadable:
         more = f" and {len(unreadable) - 1} more" if len(unreadable) > 1 else ""
-        raise NotReadable(f"{shown}/{unreadable[0]}{more}: permission denied")
-    _check_size(found, shown)
-    return found, left_out
+        raise NotReadable(f"{display_name}/{unreadable[0]}{more}: permission denied")
+    _check_size(entries, display_name)
+    return entries, left_out
 
 
-def _check_size(found: list[PackEntry], shown: str) -> None:
+def _check_size(entries: list[PackEntry], display_name: str) -> None:
     sizes = Counter[bytes]()
-    for entry in found:
+    for entry in entries:
         if stat.S_ISREG(entry.info.st_mode):
             sizes[entry.path.split(b"/")[0]] += entry.info.st_size
     total = sum(sizes.values())
     if total > MOUNT_BYTES_MAX:
         raise TooLarge(
-            f"{shown} has {humanize.size(total)}; the maximum for a deploy is {humanize.size(MOUNT_BYTES_MAX)}"
+            f"{display_name} has {humanize.size(total)}; the maximum for a deploy is {humanize.size(MOUNT_BYTES_MAX)}"
             + _largest(
                 [(os.fsdecode(name), humanize.size(size)) for name, size in sizes.most_common(LARGEST_SHOWN) if name]
             )
         )
 
 
-def _refuse_count(root: Path, shown: str) -> None:
+def _refuse_count(root: Path, display_name: str) -> None:
     """Raises TooLarge, after a bounded count to find the subfolders with the most files."""
     counts = Counter[str]()
     for top in sorted(root.iterdir()):
@@ -208,7 +208,8 @@ def _refuse_count(root: Path, shown: str) -> None:
                 break
     parts = [(name, f"{count} files") for name, count in counts.most_common(LARGEST_SHOWN) if count]
     raise TooLarge(
-        f"{shown} has more than {MOUNT_FILES_MAX} files, which is the most that a mount may have{_largest(parts)}"
+        f"{display_name} has more than {MOUNT_FILES_MAX} files, which is the most that a mount may have"
+        f"{_largest(parts)}"
     )
 
 
@@ -218,39 +219,39 @@ def _largest(parts: list[tuple[str, str]]) -> str:
 
 def _pack_entries(
     root: Path,
-    shown: str,
-    found: list[PackEntry],
+    display_name: str,
+    entries: list[PackEntry],
     file: str,
     owners: frozenset[int],
     left_out: list[str],
     mount_points: Iterable[Path] = (),
 ) -> PackedFiles:
     base = os.fsencode(os.path.realpath(root))
-    with _LayerWriter() as writing:
+    with _LayerWriter() as writer:
         if file:
-            writing.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
-        for entry in found:
+            writer.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
+        for entry in entries:
             uid, gid, mode = _attributes(entry.info, owners)
             path = os.fsencode(file) or entry.path
             source = base + (b"/" + entry.path if entry.path else b"")
-            name = f"{shown}/{os.fsdecode(entry.path)}" if entry.path else shown
+            name = f"{display_name}/{os.fsdecode(entry.path)}" if entry.path else display_name
             try:
                 if stat.S_ISDIR(entry.info.st_mode):
-                    writing.add(path, ShippedEntry.KIND_FOLDER, mode, uid, gid)
+                    writer.add(path, ShippedEntry.KIND_FOLDER, mode, uid, gid)
                 elif stat.S_ISLNK(entry.info.st_mode):
                     target = os.readlink(source).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
-                    writing.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, target)
+                    writer.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, target)
                 else:
                     bytes_max = max(MOUNT_BYTES_MAX, entry.info.st_size)  # it may have grown since its size was checked
-                    writing.add_file(path, mode, uid, gid, source, name, bytes_max)
+                    writer.add_file(path, mode, uid, gid, source, name, bytes_max)
             except FileNotFoundError:
                 raise CannotPack(f"{name} disappeared while it was packed; try again") from None
             except OSError as error:
                 if error.errno in (errno.EACCES, errno.EPERM):
                     raise NotReadable(f"{name}: permission denied") from None
                 raise CannotPack(f"{name}: {error.strerror}") from None
-        writing.add_folders(mount_points)
-        return writing.packed(file, left_out)
+        writer.add_folders(mount_points)
+        return writer.packed(file, left_out)
 
 
 def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int, int]:
@@ -271,7 +272,7 @@ class _LayerWriter:
     """Writes the layer and records its entries."""
 
     def __init__(self) -> None:
-        self._file = tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX)  # noqa: SIM115 - lives as long as Packed
+        self._file = tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX)  # noqa: SIM115 - see __exit__
         self._tree = ShippedTree()
         self._file_count = 0
         self._size_bytes = 0
@@ -281,7 +282,7 @@ class _LayerWriter:
 
     def __exit__(self, kind: object, *_: object) -> None:
         if kind is not None:
-            self._file.close()  # on success, Packed owns the file
+            self._file.close()  # on success, PackedFiles owns the file
 
     def add(
         self,
@@ -304,52 +305,55 @@ class _LayerWriter:
         if kind == ShippedEntry.KIND_FOLDER:
             entry.type = tarfile.DIRTYPE
         elif kind == ShippedEntry.KIND_LINK:
-            entry.type, entry.linkname = tarfile.SYMTYPE, os.fsdecode(content)
+            entry.type = tarfile.SYMTYPE
+            entry.linkname = os.fsdecode(content)
         else:
             self._file_count += 1
             self._size_bytes += size_bytes
         self._file.write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape"))
         if not isinstance(data, bytes):
-            while piece := data.read(CHUNK_BYTES):
-                self._file.write(piece)
+            while chunk := data.read(CHUNK_BYTES):
+                self._file.write(chunk)
             self._file.write(bytes(-size_bytes % tarfile.BLOCKSIZE))
 
     def add_folders(self, paths: Iterable[Path]) -> None:
         """Adds missing folders and their parents, unless a link or a file is in the way."""
         kinds = {entry.path: entry.kind for entry in self._tree.entries}
-        for path in sorted({os.fsencode(folder.as_posix()) for last in paths for folder in (last, *last.parents[:-1])}):
+        for path in sorted({os.fsencode(folder.as_posix()) for leaf in paths for folder in (leaf, *leaf.parents[:-1])}):
             if path not in kinds and kinds.get(path.rpartition(b"/")[0]) == ShippedEntry.KIND_FOLDER:
                 kinds[path] = ShippedEntry.KIND_FOLDER
                 self.add(path, ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
 
-    def add_file(self, path: bytes, mode: int, uid: int, gid: int, there: bytes, shown: str, bytes_max: int) -> None:
+    def add_file(
+        self, path: bytes, mode: int, uid: int, gid: int, source_path: bytes, display_name: str, bytes_max: int
+    ) -> None:
         """Adds a consistent copy of a file, retrying if it changes while it is read."""
         for _ in range(READ_TRIES_MAX):
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX) as copy:
-                opened = os.open(there, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
-                with os.fdopen(opened, "rb") as file:
-                    before = os.fstat(opened)
-                    hashed = hashlib.sha256()
+                descriptor = os.open(source_path, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
+                with os.fdopen(descriptor, "rb") as file:
+                    before = os.fstat(descriptor)
+                    hasher = hashlib.sha256()
                     size_bytes = 0
                     while (data := file.read(CHUNK_BYTES)) and size_bytes <= bytes_max:
-                        hashed.update(data)
+                        hasher.update(data)
                         copy.write(data)
                         size_bytes += len(data)
-                    after = os.fstat(opened)
+                    after = os.fstat(descriptor)
                 if before.st_mtime_ns == after.st_mtime_ns and before.st_size == after.st_size == size_bytes:
                     copy.seek(0)
-                    self.add(path, ShippedEntry.KIND_FILE, mode, uid, gid, hashed.digest(), copy, size_bytes)
+                    self.add(path, ShippedEntry.KIND_FILE, mode, uid, gid, hasher.digest(), copy, size_bytes)
                     return
-        raise CannotPack(f"{shown} changes while it is packed: something writes to it")
+        raise CannotPack(f"{display_name} changes while it is packed: something writes to it")
 
     def packed(self, file: str, left_out: list[str]) -> PackedFiles:
         self._file.write(bytes(2 * tarfile.BLOCKSIZE))
         layer_bytes = self._file.tell()
-        hashed = hashlib.sha256()
+        hasher = hashlib.sha256()
         self._file.seek(0)
         while data := self._file.read(CHUNK_BYTES):
-            hashed.update(data)
-        manifest, config = documents(f"sha256:{hashed.hexdigest()}", layer_bytes)
+            hasher.update(data)
+        manifest, config = documents(f"sha256:{hasher.hexdigest()}", layer_bytes)
         self._tree.digest = digest_of(manifest)
         return PackedFiles(
             self._tree.digest,

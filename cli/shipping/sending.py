@@ -21,7 +21,7 @@ from proto.rules.levels import COMPOSE_LEVEL
 SEND_SECONDS_MAX = 1800.0
 MESSAGE_BYTES = 512 << 10
 KEPT_SHOWN = 10
-_KEPT = {
+_KEPT_REASONS = {
     shipped_pb2.KeptFile.REASON_CHANGED: "which the app and the project have both changed",
     shipped_pb2.KeptFile.REASON_REMOVED_BY_APP: "removed by the app and changed in the project: it stays removed",
     shipped_pb2.KeptFile.REASON_REMOVED_BY_PROJECT: "changed by the app and removed from the project",
@@ -47,16 +47,16 @@ def ship(
         return [], []
     require_level(cluster, operation, COMPOSE_LEVEL, "files beside the Compose file")
     request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
-    known = {volume.name: volume.seeded for volume in _check(cluster, operation, request).volumes}
+    existing_volumes = {volume.name: volume.seeded for volume in _check(cluster, operation, request).volumes}
     try:
-        resolved = resolve_mounts(app, mounts, project, known, boundary)
-    except ShippingRefused as refused:
-        raise CommandFailed("", str(refused)) from refused
+        resolved = resolve_mounts(app, mounts, project, existing_volumes, boundary)
+    except ShippingRefused as refusal:
+        raise CommandFailed("", str(refusal)) from refusal
     with resolved:
         report_outside_reads(cluster, operation, boundary)
         request.digests.extend(sorted(resolved.uploads))
         for volume, packed in sorted(resolved.seeds.items()):
-            if volume in known:
+            if volume in existing_volumes:
                 request.updates.add(volume=volume, tree=packed.tree)
         reply = _check(cluster, operation, request)
         if not plan_only:
@@ -76,8 +76,8 @@ def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRe
 
 
 def _send(cluster: Cluster, operation: str, packed: PackedFiles, app: str = "") -> None:
-    first = control_pb2.LoadImageRequest(app=app)
-    image_archives.load(cluster, operation, lambda: _chunks(packed), first, timeout_s=SEND_SECONDS_MAX)
+    first_message = control_pb2.LoadImageRequest(app=app)
+    image_archives.load(cluster, operation, lambda: _chunks(packed), first_message, timeout_s=SEND_SECONDS_MAX)
 
 
 def _chunks(packed: PackedFiles) -> Iterator[bytes]:
@@ -97,8 +97,9 @@ def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:
                 f"volume {volume.volume} cannot be compared now ({volume.problem}): files that the app has changed "
                 "are kept, and the log of its host names them"
             )
-        for kept in volume.kept[:KEPT_SHOWN]:
-            yield f"volume {volume.volume} keeps {os.fsdecode(kept.path)}, {_KEPT.get(kept.reason, 'which differs')}"
+        for kept_file in volume.kept[:KEPT_SHOWN]:
+            reason = _KEPT_REASONS.get(kept_file.reason, "which differs")
+            yield f"volume {volume.volume} keeps {os.fsdecode(kept_file.path)}, {reason}"
         if volume.kept_count > KEPT_SHOWN:
             yield f"volume {volume.volume} keeps {volume.kept_count - KEPT_SHOWN} more files that the app has changed"
 

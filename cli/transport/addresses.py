@@ -31,91 +31,94 @@ def host_port(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def probed(place: str, probe: Callable[[str], None]) -> Probed:
+def probed(endpoint: str, probe: Callable[[str], None]) -> Probed:
+    """Runs `probe` on an endpoint, and returns the endpoint with its error or None."""
     try:
-        probe(place)
+        probe(endpoint)
     except OSError as error:
-        return place, error
+        return endpoint, error
     except (UnicodeError, OverflowError):
-        return place, OSError("this is not a valid address")
-    return place, None
+        return endpoint, OSError("this is not a valid address")
+    return endpoint, None
 
 
-def race(places: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed]:
+def race(endpoints: Sequence[str], probe: Callable[[str], None]) -> Iterator[Probed]:
     """Probes addresses concurrently, and yields each with its error or None as its probe finishes.
 
     An unresponsive address delays the next by only HEAD_START_S.
     """
     results: queue.SimpleQueue[Probed | Exception] = queue.SimpleQueue()
 
-    def run(place: str) -> None:
+    def run(endpoint: str) -> None:
         try:
-            results.put(probed(place, probe))
+            results.put(probed(endpoint, probe))
         except Exception as error:
             results.put(error)
 
-    waiting = list(places)
-    left = len(places)
-    while left:
-        if waiting:
-            threading.Thread(target=run, args=(waiting.pop(0),), daemon=True).start()
+    not_started = list(endpoints)
+    remaining_count = len(endpoints)
+    while remaining_count:
+        if not_started:
+            threading.Thread(target=run, args=(not_started.pop(0),), daemon=True).start()
         try:
-            result = results.get(timeout=HEAD_START_S if waiting else None)
+            result = results.get(timeout=HEAD_START_S if not_started else None)
         except queue.Empty:
             continue
         if isinstance(result, Exception):
             raise result
-        left -= 1
+        remaining_count -= 1
         yield result
 
 
 def race_records(
-    places: Sequence[str], probe: Callable[[str], None], resolve: Callable[[str], Sequence[str]]
+    endpoints: Sequence[str], probe: Callable[[str], None], resolve: Callable[[str], Sequence[str]]
 ) -> Iterator[tuple[str, str, OSError | None]]:
     """Works like `race`, but resolves names and yields (name, resolved address, error).
 
     A name is yielded once for each DNS record that answers, since some may point to hosts that are down or are not
     voters.
     """
-    answering: dict[str, Iterator[str]] = {}
+    reachable_addresses: dict[str, Iterator[str]] = {}
 
-    def probe_records(place: str) -> None:
-        results = race(resolve(place), probe)
+    def probe_records(endpoint: str) -> None:
+        results = race(resolve(endpoint), probe)
         failure = OSError("it has no address")
         for address, error in results:
             if error is None:
-                answering[place] = chain([address], (other for other, failed in results if failed is None))
+                reachable_addresses[endpoint] = chain(
+                    [address], (later_address for later_address, later_error in results if later_error is None)
+                )
                 return
             failure = error
         raise failure
 
-    for place, error in race(places, probe_records):
-        for address in answering[place] if error is None else [place]:
-            yield place, address, error
+    for endpoint, error in race(endpoints, probe_records):
+        for address in reachable_addresses[endpoint] if error is None else [endpoint]:
+            yield endpoint, address, error
 
 
-def records_of(place: str) -> list[str]:
+def records_of(endpoint: str) -> list[str]:
     """Resolves a name to its addresses, blocking on DNS. Raises OSError."""
-    if place.startswith("/"):
-        return [place]
-    host, port = host_port(place)
+    if endpoint.startswith("/"):
+        return [endpoint]
+    host, port = host_port(endpoint)
     if address_in(host) is not None:
-        return [place]
+        return [endpoint]
     records = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return list(dict.fromkeys(host_port_text(str(record[4][0]), port) for record in records))[:RECORDS_MAX]
 
 
-def why_unreachable(place: str, error: OSError, *, for_one_host: bool = False) -> str:
+def why_unreachable(endpoint: str, error: OSError, *, for_one_host: bool = False) -> str:
     """Returns a message with advice. `for_one_host` says that the command ignores the current context."""
-    if not place.startswith("/"):
-        return f"{place} does not answer ({error.strerror or error})"
+    if not endpoint.startswith("/"):
+        return f"{endpoint} does not answer ({error.strerror or error})"
     if isinstance(error, PermissionError):
-        return f"you may not use {place}; run as root, or choose a context (fairway context ls)"
+        return f"you may not use {endpoint}; run as root, or choose a context (fairway context ls)"
     if isinstance(error, FileNotFoundError | ConnectionRefusedError):
         has_systemd = os.path.isdir("/run/systemd/system")  # noqa: PTH112
         start = "systemctl start fairwayd" if has_systemd else "containerd first, then fairwayd"
-        other = "choose a cluster with --context, --socket or 'fairway context use'"
+        alternative = "choose a cluster with --context, --socket or 'fairway context use'"
         if for_one_host:
-            other = "run the command on a host, such as with --context ssh://root@HOST"
-        return f"no fairwayd listens on {place}; start it ({start}), or {other}"
-    return f"{place}: {error.strerror or error}"
+            alternative = "run the command on a host, such as with --context ssh://root@HOST"
+        return f"no fairwayd listens on {endpoint}; start it ({start}), or {alternative}"
+    return f"{endpoint}: {error.strerror or error}"

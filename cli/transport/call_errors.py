@@ -76,7 +76,7 @@ def explain(operation: str, error: grpc.RpcError) -> CommandFailed:
                 f"cluster, or is a worker ({details.rsplit('last error: ', 1)[-1]})"
             )
         return CommandFailed(operation, details or "the cluster does not answer", EXIT_UNREACHABLE)
-    if code == grpc.StatusCode.CANCELLED:  # by a daemon that stops, as in an upgrade
+    if code == grpc.StatusCode.CANCELLED:  # the daemon is stopping, for example in an upgrade
         return CommandFailed(operation, "the call was cancelled; fairwayd may be restarting", EXIT_UNREACHABLE)
     if code == grpc.StatusCode.DEADLINE_EXCEEDED:
         return CommandFailed(operation, "no answer in time; see 'fairway status'", EXIT_TIMED_OUT)

@@ -22,7 +22,7 @@ SCHEME = "ssh://"
 REMOTE_COMMAND = ("fairway", "context", "dial-stdio")
 GREETING = b"\0fairway dial-stdio 1\0"  # what comes before it is the output of login scripts
 CHUNK_BYTES = 1 << 17
-NOISE_BYTES_MAX = 1 << 20
+NOISE_BYTES_MAX = 1 << 20  # the most that login scripts may print before the greeting
 GREETING_S_MAX = 120.0  # a person may have to type a passphrase
 SHARED_GREETING_S_MAX = 10.0  # an open connection may have died unnoticed, such as while a laptop slept
 EXIT_S_MAX = 2.0
@@ -151,17 +151,17 @@ class Tunnel:
 
         # A file, not a pipe: a ControlPersist master keeps it open.
         self._errors = resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-        remote, for_ssh = socket.socketpair()
+        remote, ssh_end = socket.socketpair()
         resources.enter_context(remote)
-        with for_ssh:
+        with ssh_end:
             if ON_WINDOWS:
-                self._process = windows_tunnel.start(command, for_ssh, self._errors)
+                self._process = windows_tunnel.start(command, ssh_end, self._errors)
             else:
-                end = for_ssh.fileno()
+                descriptor = ssh_end.fileno()
                 command = [*_IGNORING_INTERRUPTS, *command]
-                self._process = subprocess.Popen(command, stdin=end, stdout=end, stderr=self._errors)
+                self._process = subprocess.Popen(command, stdin=descriptor, stdout=descriptor, stderr=self._errors)
         resources.callback(_stop, self._process, remote)
-        first = self._await_greeting(remote, greeting_s_max)
+        initial_data = self._await_greeting(remote, greeting_s_max)
         self.socket_path = self.proxy = ""
         if ON_WINDOWS:
             gate = windows_tunnel.Gate()
@@ -169,10 +169,10 @@ class Tunnel:
             self.proxy = gate.proxy
             accept = gate.accept
         else:
-            long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
-            accept = self._listen(resources, tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if long else None))  # noqa: S108
+            is_too_long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
+            accept = self._listen(resources, tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if is_too_long else None))  # noqa: S108
         self._ended = threading.Event()
-        threading.Thread(target=_carry, args=(accept, remote, first, self._ended), daemon=True).start()
+        threading.Thread(target=_relay, args=(accept, remote, initial_data, self._ended), daemon=True).start()
 
     def _listen(self, resources: contextlib.ExitStack, folder: str) -> Callable[[], socket.socket]:
         resources.callback(shutil.rmtree, folder, ignore_errors=True)
@@ -180,46 +180,46 @@ class Tunnel:
         listener = resources.enter_context(socket.socket(socket.AF_UNIX))
         listener.bind(self.socket_path)
         listener.listen(1)
-        resources.callback(_shut, listener)
+        resources.callback(_shut_down, listener)
 
         def accept() -> socket.socket:
             local = listener.accept()[0]
-            shutil.rmtree(folder, ignore_errors=True)  # now, so that not even kill -9 leaves it
+            shutil.rmtree(folder, ignore_errors=True)  # remove it now, so that even kill -9 cannot leave it behind
             return local
 
         return accept
 
     def _await_greeting(self, remote: socket.socket, greeting_s_max: float) -> bytes:
         """Waits for the greeting, and returns the bytes received after it."""
-        seen = b""
+        received = b""
         remote.settimeout(greeting_s_max)
-        while GREETING not in seen:
-            if len(seen) > NOISE_BYTES_MAX:
+        while GREETING not in received:
+            if len(received) > NOISE_BYTES_MAX:
                 raise SshFailed(f"{self._url}: the login scripts print more than {NOISE_BYTES_MAX >> 20} MiB")
             try:
                 data = remote.recv(CHUNK_BYTES)
             except TimeoutError:
-                waited = f"no answer in {greeting_s_max:.0f} s; does a login script wait for input?"
-                raise _NoAnswer(f"{self._url}: {waited}") from None
+                problem = f"no answer in {greeting_s_max:.0f} s; does a login script wait for input?"
+                raise _NoAnswer(f"{self._url}: {problem}") from None
             except ConnectionError:
                 data = b""
             if not data:
-                raise SshFailed(self._why_not_started(seen))
-            seen += data
+                raise SshFailed(self._why_not_started(received))
+            received += data
         remote.settimeout(None)
-        return seen.partition(GREETING)[2]
+        return received.partition(GREETING)[2]
 
     @property
     def is_open(self) -> bool:
         return not self._ended.is_set() and self._process.poll() is None
 
     def why_closed(self) -> str:
-        self._status()
+        self._wait_for_exit()
         return f"{self._url}: the connection was closed ({tail(self._errors) or 'fairwayd may be restarting'})"
 
     def _why_not_started(self, output: bytes) -> str:
-        status = self._status()
-        message = tail(self._errors) or _lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
+        status = self._wait_for_exit()
+        message = tail(self._errors) or _nonblank_lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
         if status == EXIT_SSH_FAILED:
             return f"{self._url}: {why_ssh_failed(message, is_shared=self._shared is not None)}"
         if status == EXIT_NOT_FOUND:
@@ -228,13 +228,16 @@ class Tunnel:
             return f"{self._url}: the fairway there is too old for ssh contexts; upgrade it"
         return f"{self._url}: {message.removeprefix('fairway: ')}"
 
-    def _status(self) -> int | None:
+    def _wait_for_exit(self) -> int | None:
         with contextlib.suppress(subprocess.TimeoutExpired):
             self._process.wait(EXIT_S_MAX)
         return self._process.returncode
 
 
-def _carry(accept: Callable[[], socket.socket], remote: socket.socket, first: bytes, ended: threading.Event) -> None:
+def _relay(
+    accept: Callable[[], socket.socket], remote: socket.socket, initial_data: bytes, ended: threading.Event
+) -> None:
+    """Accepts gRPC's connection, and copies data between it and ssh until either side closes."""
     with contextlib.suppress(OSError), accept() as local:
 
         def send() -> None:
@@ -244,29 +247,29 @@ def _carry(accept: Callable[[], socket.socket], remote: socket.socket, first: by
 
         sender = threading.Thread(target=send, daemon=True)
         sender.start()
-        _copy(remote, local, first)
+        _copy(remote, local, initial_data)
         ended.set()  # before gRPC sees the connection close, so that ssh's error is the one reported
-        _shut(local)
-        _shut(remote)
+        _shut_down(local)
+        _shut_down(remote)
         sender.join()
     ended.set()
 
 
-def _copy(source: socket.socket, sink: socket.socket, first: bytes = b"") -> None:
+def _copy(source: socket.socket, sink: socket.socket, initial_data: bytes = b"") -> None:
     with contextlib.suppress(OSError):
-        sink.sendall(first)
+        sink.sendall(initial_data)
         while data := source.recv(CHUNK_BYTES):
             sink.sendall(data)
 
 
-def _shut(end: socket.socket) -> None:
+def _shut_down(end: socket.socket) -> None:
     """Shuts down a socket, which wakes the threads that are blocked on it."""
     with contextlib.suppress(OSError):
         end.shutdown(socket.SHUT_RDWR)
 
 
 def _stop(process: subprocess.Popen[bytes], remote: socket.socket) -> None:
-    _shut(remote)
+    _shut_down(remote)
     stop(process)
 
 
@@ -280,9 +283,10 @@ def stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def tail(file: IO[bytes]) -> str:
+    """Returns the last lines of a file of error output."""
     file.seek(max(0, os.fstat(file.fileno()).st_size - ERROR_BYTES_MAX))
-    return _lines(file.read(ERROR_BYTES_MAX))
+    return _nonblank_lines(file.read(ERROR_BYTES_MAX))
 
 
-def _lines(text: bytes) -> str:
+def _nonblank_lines(text: bytes) -> str:
     return "\n".join(line.rstrip() for line in text.decode(errors="replace").splitlines() if line.strip())

@@ -14,7 +14,7 @@ READ_S_MAX = 2.0
 _FILE = re.compile(r"^debug1: Reading configuration data (.+?)\r?$", re.MULTILINE)
 _SHARING_KEYS = re.compile(rb"^\s*Control(?:Master|Path|Persist)\b", re.IGNORECASE | re.MULTILINE)
 # These values are unusual enough to show whether the user's files have set the keys first.
-_MARKS = {"controlmaster": "autoask", "controlpath": "/fairway-unset", "controlpersist": "54321"}
+_SENTINELS = {"controlmaster": "autoask", "controlpath": "/fairway-unset", "controlpersist": "54321"}
 
 
 @dataclass(frozen=True)
@@ -25,8 +25,8 @@ class Settings:
     files: tuple[str, ...] = ()
 
     def value(self, key: str) -> str:
-        found = re.search(rf"^{key} (.*?)\r?$", self.text, re.MULTILINE)
-        return found[1] if found else ""
+        match = re.search(rf"^{key} (.*?)\r?$", self.text, re.MULTILINE)
+        return match[1] if match else ""
 
     @property
     def has_proxy(self) -> bool:
@@ -57,9 +57,9 @@ def configures_sharing(settings: Settings, login: Sequence[str], folder: Path) -
     import tempfile  # slow to load, and most commands do not need it
 
     lines = [f'Include "{Path(file).absolute()}"' for file in settings.files]
-    lines += [f"{key} {value}" for key, value in _MARKS.items()]
+    lines += [f"{key} {value}" for key, value in _SENTINELS.items()]
     with tempfile.NamedTemporaryFile(dir=folder) as wrapper:
         wrapper.write(os.fsencode("\n".join([*lines, ""])))
         wrapper.flush()
-        marked = read(["-F", wrapper.name, *login])
-    return any(marked.value(key) != value for key, value in _MARKS.items())
+        with_sentinels = read(["-F", wrapper.name, *login])
+    return any(with_sentinels.value(key) != value for key, value in _SENTINELS.items())

@@ -64,7 +64,7 @@ class Script:
         self.status: int | None = None  # set once all output has been read
         self.address = ""  # the server's address in the SSH connection
         self._destination = ssh.Destination.parse(url)
-        self._unread: queue.Queue[str | None] = queue.Queue(UNREAD_LINES_MAX)
+        self._unread_lines: queue.Queue[str | None] = queue.Queue(UNREAD_LINES_MAX)
         self._output: collections.deque[str] = collections.deque(maxlen=KEPT_LINES_MAX)
         self._reports: list[tuple[str, str]] = []
         self._is_logged_in = False
@@ -89,7 +89,7 @@ class Script:
         source = self._resources.enter_context(input_file.open("rb")) if input_file else subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=source, stdout=subprocess.PIPE, stderr=self._errors)
         self._resources.callback(self._stop)
-        threading.Thread(target=_read_lines, args=(self._process.stdout, self._unread), daemon=True).start()
+        threading.Thread(target=_read_lines, args=(self._process.stdout, self._unread_lines), daemon=True).start()
 
     def _await_login(self) -> None:
         deadline_s = time.monotonic() + ssh.GREETING_S_MAX
@@ -98,24 +98,24 @@ class Script:
                 problem = f"no answer in {ssh.GREETING_S_MAX:.0f} s; does a login script wait for input?"
                 raise CommandFailed(self.operation, problem, EXIT_UNREACHABLE)
             with contextlib.suppress(queue.Empty):
-                self._take(self._unread.get(timeout=POLL_S))
+                self._handle_line(self._unread_lines.get(timeout=POLL_S))
 
     def poll(self) -> list[tuple[str, str]]:
         """Returns the key and value of each report since the last call, and updates `status`. Does not wait."""
-        for _ in range(self._unread.qsize()):
-            self._take(self._unread.get_nowait())
+        for _ in range(self._unread_lines.qsize()):
+            self._handle_line(self._unread_lines.get_nowait())
         reports = self._reports
         self._reports = []
         return reports
 
-    def _take(self, line: str | None) -> None:
+    def _handle_line(self, line: str | None) -> None:
         if line is None:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self._process.wait(ssh.GREETING_S_MAX)
             self.status = ssh.EXIT_SSH_FAILED if self._process.returncode is None else self._process.returncode
-        elif not self._is_logged_in and (found := _CONNECTION.fullmatch(line)):
+        elif not self._is_logged_in and (match := _CONNECTION.fullmatch(line)):
             self._is_logged_in = True
-            self.address = found[1] or ""
+            self.address = match[1] or ""
             self._output.clear()  # it came from login scripts
         elif line.startswith(report_prefix()):
             key, _, value = line.removeprefix(report_prefix()).partition(" ")

@@ -88,8 +88,8 @@ def _private_folder() -> Path | None:
             continue
         with contextlib.suppress(OSError):
             folder.mkdir(mode=0o700, exist_ok=True)
-            found = folder.lstat()
-            if found.st_uid == system.user_id() and stat.S_ISDIR(found.st_mode) and not found.st_mode & 0o077:
+            status = folder.lstat()
+            if status.st_uid == system.user_id() and stat.S_ISDIR(status.st_mode) and not status.st_mode & 0o077:
                 _try_socket(folder)
                 return folder
     return None
@@ -100,8 +100,8 @@ def _try_socket(folder: Path) -> None:
     path = folder / os.urandom(4).hex()
     link = path.with_suffix(".link")
     try:
-        with system.unix_socket() as trial:
-            trial.bind(str(path))
+        with system.unix_socket() as test_socket:
+            test_socket.bind(str(path))
         link.hardlink_to(path)
     finally:
         path.unlink(missing_ok=True)

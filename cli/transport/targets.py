@@ -44,6 +44,7 @@ class Target:
 
     @property
     def places(self) -> list[str]:
+        """Returns the endpoints to try: the socket path if there is one, and otherwise the addresses."""
         return [self.socket] if self.socket else self.addresses
 
 
@@ -54,14 +55,14 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
     if not context:
         if _has_token(environment) or "FAIRWAY_LOGIN" in environment:
             return _token_target(environment)
-        if given := environment.get("FAIRWAY_SOCKET"):
-            return Target(socket=given)
+        if environment_socket := environment.get("FAIRWAY_SOCKET"):
+            return Target(socket=environment_socket)
         context = environment.get("FAIRWAY_CONTEXT")
     if context and ssh.is_url(context):
         return Target(addresses=[context])
-    known = contexts.read(contexts.folder_of(environment))
-    name = context or known.current
-    return stored_target(known, name) if name else Target(socket=SOCKET_DEFAULT)
+    stored_contexts = contexts.read(contexts.folder_of(environment))
+    name = context or stored_contexts.current
+    return stored_target(stored_contexts, name) if name else Target(socket=SOCKET_DEFAULT)
 
 
 def holds_join_token(environment: Mapping[str, str]) -> bool:
@@ -91,21 +92,26 @@ def session_target(session: Session) -> Target:
     return Target(addresses=session.addresses, refresh=refresh, recover=partial(refresh, outdated=True))
 
 
-def stored_target(known: contexts.Contexts, name: str) -> Target:
-    chosen = known.find(name)
-    target = Target(addresses=chosen.addresses, pem=contexts.read_pem(known, chosen), context=name, folder=known.folder)
-    if sessions.stored_login(known, name) is None:
-        return replace(target, recover=_with_traded_certificate)
+def stored_target(stored_contexts: contexts.Contexts, name: str) -> Target:
+    context = stored_contexts.find(name)
+    target = Target(
+        addresses=context.addresses,
+        pem=contexts.read_pem(stored_contexts, context),
+        context=name,
+        folder=stored_contexts.folder,
+    )
+    if sessions.stored_login(stored_contexts, name) is None:
+        return replace(target, recover=_with_exchanged_certificate)
 
     def refresh(current: Target, early: bool = False) -> Target:
-        sessions.refresh(known.folder, name, early=early)
-        latest = contexts.read(known.folder)
+        sessions.refresh(stored_contexts.folder, name, early=early)
+        latest = contexts.read(stored_contexts.folder)
         return replace(current, pem=contexts.read_pem(latest, latest.find(name)))
 
     return replace(target, refresh=refresh, recover=partial(refresh, early=True))
 
 
-def _with_traded_certificate(target: Target) -> Target:
+def _with_exchanged_certificate(target: Target) -> Target:
     assert target.folder is not None
     hosts = [host_port(address)[0] for address in target.addresses]
     return replace(target, pem=ca_rotation.exchange_certificate(target.folder, target.context, target.pem, hosts))

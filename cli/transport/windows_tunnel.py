@@ -14,29 +14,31 @@ from typing import IO
 CHUNK_BYTES = 1 << 17
 REQUEST_BYTES_MAX = 4096
 REQUEST_SECONDS_MAX = 5.0
-_OWN_GROUP = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)  # Ctrl-C does not reach it
+_NEW_PROCESS_GROUP = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)  # keeps Ctrl-C from reaching ssh
 
 
-def start(command: list[str], end: socket.socket, errors: IO[bytes]) -> subprocess.Popen[bytes]:
-    """Runs a program whose input and output are copied from and to `end`."""
+def start(command: list[str], ssh_socket: socket.socket, errors: IO[bytes]) -> subprocess.Popen[bytes]:
+    """Runs a program whose input and output are copied from and to `ssh_socket`."""
     pipe = subprocess.PIPE
-    process = subprocess.Popen(command, bufsize=0, stdin=pipe, stdout=pipe, stderr=errors, creationflags=_OWN_GROUP)
-    inward = end.dup()
-    outward = end.dup()
+    process = subprocess.Popen(
+        command, bufsize=0, stdin=pipe, stdout=pipe, stderr=errors, creationflags=_NEW_PROCESS_GROUP
+    )
+    input_socket = ssh_socket.dup()
+    output_socket = ssh_socket.dup()
 
     def send() -> None:
         assert process.stdin is not None
-        with contextlib.suppress(OSError), inward, process.stdin:
-            while view := memoryview(inward.recv(CHUNK_BYTES)):
+        with contextlib.suppress(OSError), input_socket, process.stdin:
+            while view := memoryview(input_socket.recv(CHUNK_BYTES)):
                 while view:
                     view = view[process.stdin.write(view) :]
 
     def receive() -> None:
         assert process.stdout is not None
-        with outward, process.stdout, contextlib.suppress(OSError):
+        with output_socket, process.stdout, contextlib.suppress(OSError):
             while data := process.stdout.read(CHUNK_BYTES):
-                outward.sendall(data)
-            outward.shutdown(socket.SHUT_WR)
+                output_socket.sendall(data)
+            output_socket.shutdown(socket.SHUT_WR)
 
     for copy in (send, receive):
         threading.Thread(target=copy, daemon=True).start()

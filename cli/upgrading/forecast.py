@@ -33,8 +33,8 @@ def print_forecast(plan: UpgradePlan, spec: MaintenanceSpec, hosts: Sequence[Hos
         result["continues"] = plan.continued.meta.name if plan.continued is not None else ""
         output.print_json(result)
         return
-    wanted = spec.package.version or spec.package.name
-    changes = {host.name: _change_text(plan.changes[host.name], versions[host.name], wanted) for host in hosts}
+    target_version = spec.package.version or spec.package.name
+    changes = {host.name: _change_text(plan.changes[host.name], versions[host.name], target_version) for host in hosts}
     for line in forecast_lines(hosts, spec, changes):
         print(line)
     for node in plan.left_out():

@@ -42,7 +42,10 @@ Follow = Callable[[Cluster, argparse.Namespace, Maintenance, str, Retry], int]
 def install(
     cluster: Cluster, spec: MaintenanceSpec, options: argparse.Namespace, follow: Follow, *, named: bool = True
 ) -> int:
-    """Brings the spec's hosts to the build in `options.package`, which the operator has `named` or is the client's."""
+    """Upgrades the spec's hosts to the build in `options.package`, and returns the exit status.
+
+    `named` is true if the operator gave the package, and false if it is the client's own version.
+    """
     cluster.tenant = ""  # the package belongs to no tenant, and the daemons may predate tenants
     path = Path(options.package)
     spec.no_drain |= not may_reboot(spec)
@@ -53,55 +56,57 @@ def install(
             StartMaintenanceRequest(spec=spec, dry_run=True)
         )
         nodes = {node.meta.name: node for node in cluster.read(OPERATION).GetCluster(GetClusterRequest()).nodes}
-        chosen = [nodes[host.name] for host in forecast.hosts if host.name in nodes]
-        runs = _upgrades(cluster)
+        selected_nodes = [nodes[host.name] for host in forecast.hosts if host.name in nodes]
+        runs = _list_upgrades(cluster)
         if not named and not options.allow_downgrade:
             _check_client(spec, runs)
-        plan = plan_upgrade(spec, chosen, runs, downgrade=options.allow_downgrade)
+        plan = plan_upgrade(spec, selected_nodes, runs, downgrade=options.allow_downgrade)
         check_hosts(plan.changed(), path, packed.size_bytes)
         _check_downgrade(plan, spec, options, named)
         if options.dry_run:
-            return _forecast(plan, spec, forecast, options)
+            return _report_dry_run(plan, spec, forecast, options)
         if plan.changes and plan.continued is None:
             send_if_missing(cluster, OPERATION, packed)
     if not plan.changes:
         _take_over(cluster, plan, None)
-        nothing = Maintenance(spec=spec, state=Maintenance.STATE_DONE, message="0 done")
-        return output.print_result(options, nothing, "\n".join([*_left_out(plan), "No host needs it."]))
+        empty_run = Maintenance(spec=spec, state=Maintenance.STATE_DONE, message="0 done")
+        return output.print_result(options, empty_run, "\n".join([*_left_out_lines(plan), "No host needs it."]))
     warn_of_forecast((host for host in forecast.hosts if host.name in plan.changes), spec)
     if plan.continued is not None:
         return _continue(cluster, plan, plan.continued, options, follow)
     return _start(cluster, plan, spec, options, follow)
 
 
-def _upgrades(cluster: Cluster) -> list[Maintenance]:
+def _list_upgrades(cluster: Cluster) -> list[Maintenance]:
     return upgrades_among(cluster.read(OPERATION).Inspect(InspectRequest(kind="maintenance")).maintenances)
 
 
 def _check_client(spec: MaintenanceSpec, runs: list[Maintenance]) -> None:
     """Raises CommandFailed if the client's own version would take the place of an open upgrade to a newer one."""
     for run in runs:
-        if not has_ended(run) and is_newer(wanted := version_of(run.spec.package), spec.package.version):
-            why = f"{run.meta.name} is installing Fairway {wanted}, and this client has only {spec.package.version}"
-            raise CommandFailed(OPERATION, f"{why}; upgrade the client first")
+        if not has_ended(run) and is_newer(run_version := version_of(run.spec.package), spec.package.version):
+            reason = (
+                f"{run.meta.name} is installing Fairway {run_version}, and this client has only {spec.package.version}"
+            )
+            raise CommandFailed(OPERATION, f"{reason}; upgrade the client first")
 
 
 def _check_downgrade(plan: UpgradePlan, spec: MaintenanceSpec, options: argparse.Namespace, named: bool) -> None:
     """Raises CommandFailed unless the operator has asked for the downgrades in the plan."""
-    newer = plan.changed(Change.DOWNGRADE)
-    if not newer or options.allow_downgrade or plan.continued is not None:
+    newer_nodes = plan.changed(Change.DOWNGRADE)
+    if not newer_nodes or options.allow_downgrade or plan.continued is not None:
         return
     source = spec.package.name if named else "this client"
-    why = f"{source} has Fairway {spec.package.version}, an older build than {versions_text(newer)}"
+    reason = f"{source} has Fairway {spec.package.version}, an older build than {versions_text(newer_nodes)}"
     if not named:
-        raise CommandFailed(OPERATION, f"{why}; upgrade the client first. To downgrade, add --allow-downgrade")
+        raise CommandFailed(OPERATION, f"{reason}; upgrade the client first. To downgrade, add --allow-downgrade")
     if options.dry_run or not has_terminal():  # naming an older package is how scripts downgrade
-        output.warn(f"this is a downgrade: {why}")
-    elif not agrees(f"{why}.\nDowngrade?"):
+        output.warn(f"this is a downgrade: {reason}")
+    elif not agrees(f"{reason}.\nDowngrade?"):
         raise CommandFailed(OPERATION, "nothing was changed")
 
 
-def _forecast(
+def _report_dry_run(
     plan: UpgradePlan, spec: MaintenanceSpec, forecast: StartMaintenanceReply, options: argparse.Namespace
 ) -> int:
     hosts = [host for host in forecast.hosts if host.name in plan.changes]
@@ -109,7 +114,7 @@ def _forecast(
     return EXIT_FAILED if any(host.obstacles for host in hosts) else EXIT_OK
 
 
-def _left_out(plan: UpgradePlan) -> list[str]:
+def _left_out_lines(plan: UpgradePlan) -> list[str]:
     return [f"Left out: {versions_text(plan.left_out())}."] if plan.left_out() else []
 
 
@@ -126,7 +131,7 @@ def _start(
     run = reply.run
     _take_over(cluster, plan, run)
     started = f"Started {run.meta.name} on {humanize.plural(len(run.hosts), 'host')}: {work_text(spec)}"
-    message = "\n".join([*_left_out(plan), started])
+    message = "\n".join([*_left_out_lines(plan), started])
     if options.detach:
         return output.print_result(options, run, message)
     return follow(cluster, options, run, message, lambda _run: None)
@@ -136,7 +141,7 @@ def _continue(
     cluster: Cluster, plan: UpgradePlan, run: Maintenance, options: argparse.Namespace, follow: Follow
 ) -> int:
     _take_over(cluster, plan, run)
-    message = "\n".join([*_left_out(plan), f"Continuing {run.meta.name}: {work_text(run.spec)}"])
+    message = "\n".join([*_left_out_lines(plan), f"Continuing {run.meta.name}: {work_text(run.spec)}"])
     left_out = {node.meta.id for node in plan.left_out()}
     for host in untouched_hosts(run):
         if host.node_id in left_out:
@@ -147,20 +152,20 @@ def _continue(
     if options.detach:
         return output.print_result(options, run, message)
 
-    def retry(last: Maintenance) -> Maintenance | None:
-        """Resumes the run if it has paused over a power cut from before this command."""
-        failed = hosts_in(last, MaintenanceHost.STATE_FAILED)
-        if last.state != Maintenance.STATE_PAUSED or last.paused_by_operator or not failed:
+    def retry(stopped_run: Maintenance) -> Maintenance | None:
+        """Resumes the run if it paused because of a power cut that happened before this command."""
+        failed_hosts = hosts_in(stopped_run, MaintenanceHost.STATE_FAILED)
+        if stopped_run.state != Maintenance.STATE_PAUSED or stopped_run.paused_by_operator or not failed_hosts:
             return None
-        if any(host.node_id not in interrupted or step_of(host) != MAINTENANCE_STEP_ACTION for host in failed):
+        if any(host.node_id not in interrupted or step_of(host) != MAINTENANCE_STEP_ACTION for host in failed_hosts):
             return None
-        return steer(cluster, last, SteerMaintenanceRequest.VERB_RESUME)
+        return steer(cluster, stopped_run, SteerMaintenanceRequest.VERB_RESUME)
 
     return follow(cluster, options, run, message, retry)
 
 
-def _take_over(cluster: Cluster, plan: UpgradePlan, own: Maintenance | None) -> None:
+def _take_over(cluster: Cluster, plan: UpgradePlan, new_run: Maintenance | None) -> None:
     """Takes the chosen hosts out of earlier upgrades, so that only one run says which build a host gets."""
-    for run in _upgrades(cluster):
-        if own is None or run.number < own.number:
+    for run in _list_upgrades(cluster):
+        if new_run is None or run.number < new_run.number:
             take_hosts(cluster, run, {node.meta.id for node in plan.nodes})

@@ -16,9 +16,9 @@ from spec.maintenance.upgrades import Change, UpgradeHistory, is_outdated, untou
 class UpgradePlan:
     """Describes an upgrade of the chosen hosts."""
 
-    nodes: Sequence[Node]  # all that were chosen
+    nodes: Sequence[Node]  # all selected hosts
     changes: dict[str, Change]  # by name, for the hosts that get the package; the others are left out
-    continued: Maintenance | None  # the open run that already does this
+    continued: Maintenance | None  # an unfinished run that already performs this upgrade
 
     def changed(self, *changes: Change) -> list[Node]:
         """Returns the hosts with one of these changes, or with any change if none is given."""
@@ -31,21 +31,26 @@ class UpgradePlan:
 def plan_upgrade(
     spec: MaintenanceSpec, nodes: Sequence[Node], runs: Sequence[Maintenance], *, downgrade: bool
 ) -> UpgradePlan:
-    """Returns the plan for the chosen nodes. Repeating a command asks for no further downgrade, unless `downgrade`."""
+    """Returns the plan for the selected nodes.
+
+    If the same upgrade is still unfinished, hosts with a newer version are left out unless `downgrade` is set.
+    """
     history = UpgradeHistory(runs)
     changes = {node.meta.name: history.change(spec, node) for node in nodes}
     changes = {name: change for name, change in changes.items() if change is not Change.NONE}
     latest = next(reversed(upgrades_among(runs)), None)
     if latest is None or has_ended(latest) or _work_of(latest.spec) != _work_of(spec):
         return UpgradePlan(nodes, changes, None)
-    newer = {node.meta.name for node in nodes if is_outdated(latest.spec.package, node.description.fairway_version)}
-    if newer and downgrade:
+    newer_names = {
+        node.meta.name for node in nodes if is_outdated(latest.spec.package, node.description.fairway_version)
+    }
+    if newer_names and downgrade:
         return UpgradePlan(nodes, changes, None)
-    changes = {name: change for name, change in changes.items() if name not in newer}
-    needed = {node.meta.id for node in nodes if node.meta.name in changes}
-    unfinished = _ids(untouched_hosts(latest)) | _ids(hosts_in(latest, MaintenanceHost.STATE_RUNNING))
-    fits = needed <= _ids(latest.hosts) and unfinished <= {node.meta.id for node in nodes}
-    return UpgradePlan(nodes, changes, latest if fits and needed & unfinished else None)
+    changes = {name: change for name, change in changes.items() if name not in newer_names}
+    needed_ids = {node.meta.id for node in nodes if node.meta.name in changes}
+    unfinished_ids = _ids(untouched_hosts(latest)) | _ids(hosts_in(latest, MaintenanceHost.STATE_RUNNING))
+    can_continue = needed_ids <= _ids(latest.hosts) and unfinished_ids <= {node.meta.id for node in nodes}
+    return UpgradePlan(nodes, changes, latest if can_continue and needed_ids & unfinished_ids else None)
 
 
 def _work_of(spec: MaintenanceSpec) -> MaintenanceSpec:
@@ -64,8 +69,10 @@ def _ids(hosts: Iterable[MaintenanceHost]) -> set[str]:
 
 def interrupted_hosts(run: Maintenance, nodes: Iterable[Node]) -> set[str]:
     """Returns the ids of hosts that may have lost power during their action, which the leader has yet to find out."""
-    acting = [host for host in hosts_in(run, MaintenanceHost.STATE_RUNNING) if step_of(host) == MAINTENANCE_STEP_ACTION]
-    return _ids(acting) & {
+    acting_hosts = [
+        host for host in hosts_in(run, MaintenanceHost.STATE_RUNNING) if step_of(host) == MAINTENANCE_STEP_ACTION
+    ]
+    return _ids(acting_hosts) & {
         node.meta.id
         for node in nodes
         if node.state != NODE_STATE_READY or node.life.last_end == DaemonLife.END_HOST_FAILURE
