@@ -21,13 +21,15 @@ _PROTO = "application/proto"
 _STREAM_PROTO = "application/connect+proto"
 _STREAM_JSON = "application/connect+json"
 _LINES = "application/x-ndjson"
-_UNBUFFERED = {"x-accel-buffering": "no"}  # for an nginx in front
+_UNBUFFERED = {"x-accel-buffering": "no"}  # stops an nginx reverse proxy from buffering the stream
 _ENVELOPE = struct.Struct(">BI")
+# Flags in a message's envelope.
 _COMPRESSED = 1
 _END = 2
 
 
 def end_of_stream(failure: Failure | None) -> str:
+    """Returns the JSON message that ends a stream, with the error if there is one."""
     if failure is None:
         return "{}"
     metadata = {name: [value] for name, value in failure.metadata.items()}
@@ -41,10 +43,12 @@ async def serve_call(request: Request, method: Method, upstream: Upstream) -> No
     if request.method != "POST":
         raise invalid("call methods with POST", status=405)
     streams = method.descriptor.server_streaming
-    kinds = {JSON: _Lines, _STREAM_JSON: _Stream, _STREAM_PROTO: _Stream} if streams else {JSON: _Reply, _PROTO: _Reply}
-    if request.content_type not in kinds:
-        raise invalid(f"set Content-Type to {' or '.join(kinds)}", status=415)
-    reply = kinds[request.content_type](request, method)
+    reply_classes = (
+        {JSON: _JsonLines, _STREAM_JSON: _Stream, _STREAM_PROTO: _Stream} if streams else {JSON: _Reply, _PROTO: _Reply}
+    )
+    if request.content_type not in reply_classes:
+        raise invalid(f"set Content-Type to {' or '.join(reply_classes)}", status=415)
+    reply = reply_classes[request.content_type](request, method)
     body = await request.body(REQUEST_BYTES_MAX)
 
     async def cancel_when_gone() -> None:
@@ -119,7 +123,7 @@ class _Reply:
         return encode() if len(message) < ON_LOOP_BYTES_MAX else await in_thread(encode)
 
 
-class _Lines(_Reply):
+class _JsonLines(_Reply):
     """Writes a stream as JSON lines. The status is sent with the first message, so a refusal is an HTTP error."""
 
     async def add(self, message: bytes) -> None:
@@ -141,7 +145,9 @@ class _Lines(_Reply):
 
 
 class _Stream(_Reply):
-    _body: zlib._Compress | None = None
+    """Writes a stream as Connect envelopes."""
+
+    _body_compressor: zlib._Compress | None = None
 
     def unpack(self, body: bytes) -> bytes:
         flags, size_bytes = _ENVELOPE.unpack_from(body) if len(body) >= _ENVELOPE.size else (0, -1)
@@ -156,7 +162,7 @@ class _Stream(_Reply):
             headers["connect-content-encoding"] = "gzip"
         elif self._request.accepts_gzip():  # browsers decompress only the body as a whole
             headers["content-encoding"] = "gzip"
-            self._body = compressor()
+            self._body_compressor = compressor()
         await self._request.begin(200, headers)
 
     async def add(self, message: bytes) -> None:
@@ -173,8 +179,10 @@ class _Stream(_Reply):
 
     async def _write(self, flags: int, data: bytes) -> None:
         data = _ENVELOPE.pack(flags, len(data)) + data
-        if self._body is not None:
-            data = self._body.compress(data) + self._body.flush(zlib.Z_FINISH if flags == _END else zlib.Z_FULL_FLUSH)
+        if self._body_compressor is not None:
+            data = self._body_compressor.compress(data) + self._body_compressor.flush(
+                zlib.Z_FINISH if flags == _END else zlib.Z_FULL_FLUSH
+            )
         await self._request.write(data, last=flags == _END)
 
     @property

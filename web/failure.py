@@ -9,7 +9,7 @@ from grpc import StatusCode
 
 from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REVOKED
 
-# https://connectrpc.com/docs/protocol/#error-codes; the others are 500.
+# https://connectrpc.com/docs/protocol/#error-codes. Any other code maps to HTTP 500.
 _STATUSES = {
     StatusCode.CANCELLED: 499,
     StatusCode.INVALID_ARGUMENT: 400,
@@ -28,7 +28,7 @@ _STATUSES = {
 
 
 class Failure(Exception):
-    """A request has failed.
+    """Reports a failed request.
 
     `refusal` is the daemon's own code, if a daemon refused. `status` overrides the HTTP status that `code` implies.
     """

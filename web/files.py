@@ -40,7 +40,7 @@ class Files:
     def __init__(self, folder: Path = FOLDER) -> None:
         self._folder = folder
         self._files: dict[str, _File] = {}
-        self._stamps: dict[Path, int] = {}
+        self._mtimes_ns: dict[Path, int] = {}
         self._load()
 
     async def serve(self, request: Request, name: str, headers: Headers | None = None) -> None:
@@ -48,21 +48,23 @@ class Files:
         self._load()
         if (file := self._files.get(name)) is None:
             raise not_found("there is no such file")
-        kind = _TYPES.get(PurePosixPath(name).suffix, "application/octet-stream")
+        content_type = _TYPES.get(PurePosixPath(name).suffix, "application/octet-stream")
         headers = {**(headers or {}), "etag": file.tag, "cache-control": "no-cache", "vary": "accept-encoding"}
         if file.tag in request.header("if-none-match"):
             await request.respond(304, headers)
         elif request.accepts_gzip() and len(file.content) >= COMPRESSED_BYTES_MIN:
-            await request.respond(200, {**headers, "content-type": kind, "content-encoding": "gzip"}, file.compressed)
+            await request.respond(
+                200, {**headers, "content-type": content_type, "content-encoding": "gzip"}, file.compressed
+            )
         else:
-            await request.respond(200, {**headers, "content-type": kind}, file.content)
+            await request.respond(200, {**headers, "content-type": content_type}, file.content)
 
     def _load(self) -> None:
         """Loads new and changed files. Loaded files stay if an upgrade removes them or they become unreadable."""
         with contextlib.suppress(OSError):
             for path in self._folder.rglob("*"):
-                if path.is_file() and (stamp := path.stat().st_mtime_ns) != self._stamps.get(path):
+                if path.is_file() and (mtime_ns := path.stat().st_mtime_ns) != self._mtimes_ns.get(path):
                     content = path.read_bytes()
                     tag = f'W/"{hashlib.sha256(content).hexdigest()[:32]}"'
                     self._files[path.relative_to(self._folder).as_posix()] = _File(content, compressed(content, 6), tag)
-                    self._stamps[path] = stamp
+                    self._mtimes_ns[path] = mtime_ns

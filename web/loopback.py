@@ -26,8 +26,8 @@ ADDRESS = "127.0.0.1"
 LINK_S_MAX = 3600.0
 LINKS_MAX = 100
 SESSION_S_MAX = 30 * 86_400.0
-_LINK = "/auth/link"
-_OWN_NAME = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")  # any port: ssh -L may forward another
+_LINK_PATH = "/auth/link"
+_LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?")  # any port: ssh -L may forward another
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,8 @@ class _Link:
 
 
 class LoopbackSite(Site):
+    """Signs in browsers on this machine through one-time links."""
+
     def __init__(
         self,
         port: int,
@@ -59,10 +61,10 @@ class LoopbackSite(Site):
         if len(self._links) >= LINKS_MAX:
             del self._links[next(iter(self._links))]
         self._links[code := new_secret()] = _Link(now_s(), user_ids)
-        return f"http://{ADDRESS}:{self._port}{_LINK}?code={code}"
+        return f"http://{ADDRESS}:{self._port}{_LINK_PATH}?code={code}"
 
     def origin(self, host: str) -> str:
-        if not _OWN_NAME.fullmatch(host):  # anybody can point a name at 127.0.0.1
+        if not _LOOPBACK_HOST.fullmatch(host):  # anybody can point a name at 127.0.0.1
             raise invalid(f"this page is served only as {ADDRESS} and localhost", status=421)
         return f"http://{host}"
 
@@ -70,10 +72,10 @@ class LoopbackSite(Site):
         return {"mode": "local", "context": self._context}
 
     async def sign_in(self, request: Request) -> bool:
-        if request.method != "GET" or request.path not in (_LINK, pages.SIGN_IN):
+        if request.method != "GET" or request.path not in (_LINK_PATH, pages.SIGN_IN):
             return False
         code = request.query.get("code", "")
-        then = pages.next_path(request.query.get("next", self._first_view))
+        next_path = pages.next_path(request.query.get("next", self._first_view))
         link = self._links.get(code)
         if request.path == pages.SIGN_IN:
             await pages.show(request, pages.link_needed())
@@ -82,9 +84,9 @@ class LoopbackSite(Site):
         elif link is not None and now_s() - link.made_s < LINK_S_MAX and self._is_for(link, request):
             del self._links[code]
             session = Session(self._upstream(), key=new_secret())
-            await self._begin(request, session, f"{then}#key={session.key}")
+            await self._begin(request, session, f"{next_path}#key={session.key}")
         elif self._sessions.find(request.cookie(self.cookie_name)) is not None:
-            await request.respond(303, {"location": then})
+            await request.respond(303, {"location": next_path})
         else:
             await pages.show(request, pages.link_needed(), "this link was used, or has expired.", 403)
         return True
@@ -96,10 +98,10 @@ class LoopbackSite(Site):
 def _user_of(client_port: int, server_port: int) -> int | None:
     """Returns the id of the user who owns the client's end of an open loopback connection."""
     address = "0100007F" if sys.byteorder == "little" else "7F000001"
-    ends = (f"{address}:{client_port:04X}", f"{address}:{server_port:04X}")
+    endpoints = (f"{address}:{client_port:04X}", f"{address}:{server_port:04X}")
     established = "01"
     try:
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
     except OSError:
         return None
-    return next((int(row[7]) for row in rows if row[1:4] == [*ends, established]), None)
+    return next((int(row[7]) for row in rows if row[1:4] == [*endpoints, established]), None)

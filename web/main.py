@@ -1,4 +1,7 @@
-"""Runs the process that a voter starts for `fairway ui enable`; see daemon/server/web_page/process.py."""
+"""Runs the process that a voter starts for `fairway ui enable`; see daemon/server/web_page/process.py.
+
+The daemon writes the settings to standard input as WebPageOrder messages ("orders"), one per line in hexadecimal.
+"""
 
 from __future__ import annotations
 

@@ -59,13 +59,16 @@ async def show(
 
 
 def link_needed() -> str:
+    """Returns the HTML that tells the user how to get a one-time link."""
     return "<p>Press Enter in the terminal where <code>fairway ui</code> runs, and open the link that it prints.</p>"
 
 
-def choices(providers: Sequence[str], then: str) -> str:
+def choices(providers: Sequence[str], destination: str) -> str:
+    """Returns the HTML forms for signing in with each provider or with a token."""
+
     def form(fields: str, label: str) -> str:
         return (
-            f'<form method="post" action="{SIGN_IN}"><input type="hidden" name="next" value="{escape(then)}">'
+            f'<form method="post" action="{SIGN_IN}"><input type="hidden" name="next" value="{escape(destination)}">'
             f"{fields}<button>{escape(label)}</button></form>"
         )
 
@@ -83,10 +86,10 @@ def choices(providers: Sequence[str], then: str) -> str:
 
 def confirmation(url: str, code: str) -> str:
     """Returns the HTML that shows the provider's `url` and `code` for a login."""
-    opens = ""
+    button = ""
     if urlsplit(url).scheme in ("http", "https"):
-        opens = f'<a class="button" href="{escape(url)}" target="_blank" rel="noreferrer">Open your provider</a>'
+        button = f'<a class="button" href="{escape(url)}" target="_blank" rel="noreferrer">Open your provider</a>'
     return (
         f'<p>Confirm this code at your provider, then return to this tab.</p><p class="code">{escape(code)}</p>'
-        f'{opens}<p><a href="{SIGN_IN}">Cancel</a></p>'
+        f'{button}<p><a href="{SIGN_IN}">Cancel</a></p>'
     )

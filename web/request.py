@@ -22,7 +22,7 @@ JSON = "application/json"
 _GZIP = 16 + zlib.MAX_WBITS
 
 
-def _policy(style: str, ancestors: str) -> str:
+def _content_security_policy(style: str, ancestors: str) -> str:
     return (
         f"default-src 'none'; script-src 'self'; style-src {style}; img-src 'self'; font-src 'self'; "
         f"connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors {ancestors}; "
@@ -30,9 +30,11 @@ def _policy(style: str, ancestors: str) -> str:
     )
 
 
-SHELL_HEADERS = {"content-security-policy": _policy("'self' 'unsafe-inline'", "'self'")}  # xterm.js writes styles
-_ALWAYS = {
-    "content-security-policy": _policy("'self'", "'none'"),
+SHELL_HEADERS = {
+    "content-security-policy": _content_security_policy("'self' 'unsafe-inline'", "'self'")
+}  # xterm.js writes styles
+_DEFAULT_HEADERS = {
+    "content-security-policy": _content_security_policy("'self'", "'none'"),
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
     "referrer-policy": "same-origin",  # with no-referrer, forms would send "Origin: null"
@@ -42,7 +44,7 @@ _ALWAYS = {
 
 
 class Disconnected(Exception):
-    """The client has gone."""
+    """Reports that the client has disconnected."""
 
 
 class Request:
@@ -94,13 +96,13 @@ class Request:
 
     async def begin(self, status: int, headers: Headers) -> None:
         self.has_begun = True
-        listed = [(name.encode(), value.encode()) for name, value in {**_ALWAYS, **headers}.items()]
-        await self.send({"type": "http.response.start", "status": status, "headers": listed})
+        header_list = [(name.encode(), value.encode()) for name, value in {**_DEFAULT_HEADERS, **headers}.items()]
+        await self.send({"type": "http.response.start", "status": status, "headers": header_list})
 
     async def write(self, data: bytes, *, last: bool = False) -> None:
         await (self.end if last else self.send)({"type": "http.response.body", "body": data, "more_body": not last})
 
-    async def end(self, last: Event) -> None:
+    async def end(self, last_event: Event) -> None:
         """Sends the last event while discarding the client's input.
 
         hypercorn waits for room in its receive queue, even if the request was refused unread.
@@ -112,7 +114,7 @@ class Request:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(discard)
-            await self.send(last)
+            await self.send(last_event)
             nursery.cancel_scope.cancel()
 
     async def respond(self, status: int, headers: Headers, body: bytes = b"") -> None:

@@ -28,13 +28,15 @@ logger = logging.getLogger(__name__)
 
 EXPIRY_INTERVAL_S = 30.0
 KEEP_ALIVE_S = 330.0  # longer than the proxies keep a connection
-PING_INTERVAL_S = 25.0  # of WebSockets; proxies and balancers drop silent connections after a minute
+PING_INTERVAL_S = 25.0  # for WebSockets; proxies and balancers drop silent connections after a minute
 HEADER_BYTES_MAX = 128 << 10  # browsers also send the cookies of all other programs on localhost
 CONNECTIONS_MAX = 4096
 BACKLOG_CONNECTIONS = 512
 
 
 class Gateway:
+    """Routes each ASGI request to an API call, a sign-in page or a static file."""
+
     def __init__(self, site: Site, files: Files) -> None:
         self._site = site
         self._files = files
@@ -55,14 +57,13 @@ class Gateway:
 
         The cookie's SameSite is not enough, because browsers treat another port or subdomain as the same site.
         """
-        own = self._site.origin(request.header("host").lower())
+        own_origin = self._site.origin(request.header("host").lower())
         origin = request.header("origin").lower()
-        fetch_site = request.header(
-            "sec-fetch-site"
-        )  # still right where a proxy in front has dropped the port from Host
-        foreign = fetch_site not in ("none", "same-origin") if fetch_site else origin not in ("", own)
+        # Unlike a comparison of origins, this header is right even if a reverse proxy has dropped the port from Host.
+        fetch_site = request.header("sec-fetch-site")
+        is_cross_origin = fetch_site not in ("none", "same-origin") if fetch_site else origin not in ("", own_origin)
         is_link = request.method == "GET" and request.header("sec-fetch-mode") == "navigate"
-        if foreign and not is_link:
+        if is_cross_origin and not is_link:
             raise denied("requests from other sites are not allowed")
 
     async def _call(self, request: Request) -> None:
@@ -119,11 +120,11 @@ async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLC
     app = ASGIWrapper(cast("Any", Gateway(site, files)))
     connections = trio.CapacityLimiter(CONNECTIONS_MAX)
 
-    async def connected(plain: trio.SocketStream) -> None:
+    async def handle_connection(tcp_stream: trio.SocketStream) -> None:
         """Serves one connection. hypercorn's own accept loop has no limit, and exits on any connection's error."""
         if not connections.available_tokens:
             return
-        stream: Any = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain
+        stream: Any = trio.SSLStream(tcp_stream, tls, server_side=True, https_compatible=True) if tls else tcp_stream
         try:
             async with connections:
                 await _Connection(app, config, WorkerContext(None), ConnectionState({}), stream).run()
@@ -131,9 +132,9 @@ async def serve(site: Site, files: Files, listener: socket.socket, tls: ssl.SSLC
             logger.debug("a connection has failed", exc_info=True)
 
     listener.listen(BACKLOG_CONNECTIONS)
-    accepting = trio.SocketListener(trio.socket.socket(fileno=listener.detach()))
+    trio_listener = trio.SocketListener(trio.socket.socket(fileno=listener.detach()))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.serve_listeners, connected, [accepting])
+        nursery.start_soon(trio.serve_listeners, handle_connection, [trio_listener])
         try:
             while True:
                 await trio.sleep(EXPIRY_INTERVAL_S)

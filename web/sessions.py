@@ -41,9 +41,9 @@ class Sessions:
         """Adds a session. An owner with too many loses the least recently used one. Raises Failure."""
         self.expire()
         self.end(secret)
-        own = {digest: other for digest, other in self._sessions.items() if other.owner == session.owner}
-        if len(own) >= OWNER_SESSIONS_MAX:
-            self._end(min(own, key=lambda digest: own[digest].used_s))
+        owner_sessions = {digest: other for digest, other in self._sessions.items() if other.owner == session.owner}
+        if len(owner_sessions) >= OWNER_SESSIONS_MAX:
+            self._end(min(owner_sessions, key=lambda digest: owner_sessions[digest].used_s))
         if len(self._sessions) >= SESSIONS_MAX:
             session.upstream.close()
             raise exhausted(f"{SESSIONS_MAX} sessions are open; try again later")
@@ -51,7 +51,7 @@ class Sessions:
 
     def find(self, secret: str) -> Session | None:
         session = self._sessions.get(_digest(secret))
-        if session is None or self._is_over(session):
+        if session is None or self._has_expired(session):
             self.end(secret)
             return None
         session.used_s = now_s()
@@ -61,7 +61,7 @@ class Sessions:
         self._end(_digest(secret))
 
     def expire(self) -> None:
-        expired = [digest for digest, session in self._sessions.items() if self._is_over(session)]
+        expired = [digest for digest, session in self._sessions.items() if self._has_expired(session)]
         for digest in expired:
             self._end(digest)
 
@@ -69,7 +69,7 @@ class Sessions:
         for digest in list(self._sessions):
             self._end(digest)
 
-    def _is_over(self, session: Session) -> bool:
+    def _has_expired(self, session: Session) -> bool:
         if session.upstream.is_busy:
             session.used_s = now_s()
         return now_s() - session.began_s > self._age_s_max or now_s() - session.used_s > self._idle_s_max

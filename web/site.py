@@ -19,11 +19,11 @@ from web.request import Request
 from web.sessions import Session, Sessions
 from web.upstream import Call, Connection, Upstream, in_thread
 
-BEARER_S_MAX = float("inf")  # for a token's cached connection
-BEARER_IDLE_S_MAX = 300.0  # for a token's cached connection
+BEARER_S_MAX = float("inf")  # the longest life of a bearer token's cached connection
+BEARER_IDLE_S_MAX = 300.0  # how long that connection may stay unused
 SIGN_INS_AT_ONCE_MAX = 16  # each takes a connection to the join port
-WAITING_MAX = 512  # sign-ins
-CLIENT_WAITING_MAX = 64  # sign-ins
+WAITING_MAX = 512  # queued or running sign-ins, in total
+CLIENT_WAITING_MAX = 64  # queued or running sign-ins of one client
 SIGN_IN_S_MAX = 60.0
 _KEY_PROTOCOL = "key."
 
@@ -33,6 +33,8 @@ def new_secret() -> str:
 
 
 class Site(abc.ABC):
+    """Authenticates requests. Subclasses define how a browser signs in."""
+
     cookie_name: str
     cookie_flags = "Path=/; HttpOnly; SameSite=Strict"
 
@@ -40,10 +42,10 @@ class Site(abc.ABC):
         """Creates the site. `with_token` must raise Failure for text that is not a token."""
         self._sessions = sessions
         self._with_token = with_token
-        self._bearers = Sessions(BEARER_S_MAX, BEARER_IDLE_S_MAX)
-        self._signing_in = FairSlots(SIGN_INS_AT_ONCE_MAX)
-        self._waiting: Counter[str] = Counter()  # by client
-        self._first_calls: dict[str, trio.Event] = {}  # by token
+        self._bearer_sessions = Sessions(BEARER_S_MAX, BEARER_IDLE_S_MAX)
+        self._sign_in_slots = FairSlots(SIGN_INS_AT_ONCE_MAX)
+        self._waiting: Counter[str] = Counter()  # queued or running sign-ins, by client
+        self._first_calls: dict[str, trio.Event] = {}  # by token; set when its first call has ended
 
     @abc.abstractmethod
     def origin(self, host: str) -> str:
@@ -85,11 +87,11 @@ class Site(abc.ABC):
 
     def expire(self) -> None:
         self._sessions.expire()
-        self._bearers.expire()
+        self._bearer_sessions.expire()
 
     def close(self) -> None:
         self._sessions.close()
-        self._bearers.close()
+        self._bearer_sessions.close()
 
     def cookie(self, value: str, name: str = "") -> dict[str, str]:
         """Returns the header that sets a cookie until the browser closes. An empty value deletes the cookie."""
@@ -105,13 +107,13 @@ class Site(abc.ABC):
         await request.respond(303, {"location": location, **self.cookie(secret)})
 
     async def _bearer(self, request: Request, token: str) -> Session:
-        while (first := self._first_calls.get(token)) is not None:  # a script's parallel calls share one exchange
-            await first.wait()
-        if (session := self._bearers.find(token)) is None:
+        while (first_call := self._first_calls.get(token)) is not None:  # a script's parallel calls share one exchange
+            await first_call.wait()
+        if (session := self._bearer_sessions.find(token)) is None:
             self._first_calls[token] = trio.Event()
             try:
                 session = await self._verified(request, self._with_token(token))
-                self._bearers.add(token, session)
+                self._bearer_sessions.add(token, session)
             finally:
                 self._first_calls.pop(token).set()
         return session
@@ -124,7 +126,7 @@ class Site(abc.ABC):
             raise exhausted("too many sign-ins at once; try again")
         self._waiting[client] += 1
         try:
-            async with self._signing_in.taken(client):
+            async with self._sign_in_slots.taken(client):
                 yield
         finally:
             self._waiting -= Counter([client])
@@ -133,13 +135,13 @@ class Site(abc.ABC):
         """Returns a session for the account that the cluster reports for the connection. Raises Failure."""
         session = Session(Upstream(connection))
 
-        async def note(reply: bytes) -> None:
+        async def record_owner(reply: bytes) -> None:
             session.owner = GetCallerReply.FromString(reply).actor
 
         try:
             async with self._turn(request):
                 call = Call(method_at("/fairway.v1.Control/GetCaller"), timeout_s=SIGN_IN_S_MAX)
-                await session.upstream.call(call, b"", note)
+                await session.upstream.call(call, b"", record_owner)
         except BaseException:
             session.upstream.close()
             raise

@@ -21,7 +21,7 @@ IDLE_S_MAX = 2 * 3600.0
 FORM_BYTES_MAX = 32 << 10
 LOGINS_MAX = 1000  # logins that await confirmation
 LOGIN_S_MAX = 900.0
-_WAIT = "/auth/wait"
+_WAIT_PATH = "/auth/wait"
 _LOGIN_COOKIE = "__Host-fairway-login"
 
 
@@ -53,7 +53,7 @@ class Credentials(Protocol):
 
 
 @dataclass
-class _Pending:
+class _PendingLogin:
     login: Login
     provider: str
     client: str
@@ -70,7 +70,7 @@ class TeamSite(Site):
         super().__init__(Sessions(SESSION_S_MAX, IDLE_S_MAX), credentials.with_token)
         self._host = host
         self._credentials = credentials
-        self._pending: dict[str, _Pending] = {}
+        self._pending: dict[str, _PendingLogin] = {}
 
     def origin(self, host: str) -> str:
         if host.partition(":")[0] != self._host:  # a balancer in front may have another port
@@ -84,64 +84,66 @@ class TeamSite(Site):
         return {"mode": "team", "context": self._credentials.cluster_name}
 
     async def sign_in(self, request: Request) -> bool:
-        then = pages.next_path(request.query.get("next", ""))
+        next_path = pages.next_path(request.query.get("next", ""))
         try:
             if (request.method, request.path) == ("GET", pages.SIGN_IN):
-                await pages.show(request, pages.choices(self._credentials.providers, then))
+                await pages.show(request, pages.choices(self._credentials.providers, next_path))
             elif (request.method, request.path) == ("POST", pages.SIGN_IN):
                 form = dict(parse_qsl((await request.body(FORM_BYTES_MAX)).decode("latin-1")))
-                then = pages.next_path(form.get("next", ""))
-                await self._submit(request, form, then)
-            elif (request.method, request.path) == ("GET", _WAIT):
-                await self._wait(request, then)
+                next_path = pages.next_path(form.get("next", ""))
+                await self._submit(request, form, next_path)
+            elif (request.method, request.path) == ("GET", _WAIT_PATH):
+                await self._wait(request, next_path)
             else:
                 return False
         except Failure as failure:
-            choices = pages.choices(self._credentials.providers, then)
+            choices = pages.choices(self._credentials.providers, next_path)
             await pages.show(request, choices, str(failure), 403 if failure.status == 401 else failure.status)
         return True
 
-    async def _submit(self, request: Request, form: dict[str, str], then: str) -> None:
+    async def _submit(self, request: Request, form: dict[str, str], next_path: str) -> None:
         if "provider" not in form:
-            await self._begin(request, await self._verified(request, self._with_token(form.get("token", ""))), then)
+            await self._begin(
+                request, await self._verified(request, self._with_token(form.get("token", ""))), next_path
+            )
             return
         provider = form["provider"]
         secret = request.cookie(_LOGIN_COOKIE)
         self._make_room()
-        # Otherwise another tab started it.
+        # Reuse a login that another tab has started with this provider.
         if secret not in self._pending or self._pending[secret].provider != provider:
             async with self._turn(request):
                 login = await in_thread(self._credentials.begin_login, provider)
-            self._pending[secret := new_secret()] = _Pending(login, provider, self.client_of(request))
-        location = f"{_WAIT}?{urlencode({'next': then})}"
+            self._pending[secret := new_secret()] = _PendingLogin(login, provider, self.client_of(request))
+        location = f"{_WAIT_PATH}?{urlencode({'next': next_path})}"
         await request.respond(303, {"location": location, **self.cookie(secret, _LOGIN_COOKIE)})
 
-    async def _wait(self, request: Request, then: str) -> None:
+    async def _wait(self, request: Request, next_path: str) -> None:
         """Serves the waiting page, which reloads itself. The provider is polled only during these requests."""
         secret = request.cookie(_LOGIN_COOKIE)
         pending = self._pending.get(secret)
         if pending is None and self._sessions.find(request.cookie(self.cookie_name)) is not None:
-            await request.respond(303, {"location": then})  # another tab has finished
+            await request.respond(303, {"location": next_path})  # another tab has finished
             return
         if pending is None or now_s() - pending.began_s > LOGIN_S_MAX:
             raise unauthenticated("the login was not confirmed in time; begin again")
         login = pending.login
         if now_s() - pending.polled_s >= login.interval_s and not pending.is_polling:
             pending.is_polling = True
-            waits = False
+            still_pending = False
             try:
                 async with self._turn(request):
                     connection = await in_thread(login.poll)
                 if connection is not None:
                     session = await self._verified(request, connection)
                     session.log_out = login.log_out
-                    await self._begin(request, session, then)
+                    await self._begin(request, session, next_path)
                     return
-                waits = True
+                still_pending = True
             finally:
                 pending.is_polling = False
                 pending.polled_s = now_s()
-                if not waits:
+                if not still_pending:
                     self._pending.pop(secret, None)
         wait_s = max(1, math.ceil(pending.polled_s + login.interval_s - now_s()))
         await pages.show(request, pages.confirmation(login.url, login.code), headers={"refresh": str(wait_s)})

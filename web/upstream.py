@@ -25,8 +25,8 @@ ATTEMPTS_MAX = 3
 RATE_LIMITED_S_MAX = 30.0  # how long a rate-limited call is retried
 UNCHECKED_S_MAX = 2.0  # after this long, the voter is checked before a call
 WATCH_INTERVAL_S = 5.0  # between checks while calls are open: a host without power closes no connection
-MISSED_CHECKS_MAX = 2  # after this many, its streams are closed
-CONNECTION_S_MAX = 120.0  # for new calls; connecting renews the certificate and the list of voters
+MISSED_CHECKS_MAX = 2  # after this many unanswered checks in a row, the voter's streams are closed
+CONNECTION_S_MAX = 120.0  # older connections get no new calls; connecting renews the certificate and the list of voters
 
 _threads = trio.CapacityLimiter(THREADS_MAX)
 
@@ -58,7 +58,7 @@ class Call:
 
 
 @dataclass
-class _Opened:
+class _OpenConnection:
     connection: Connection
     channel: grpc.Channel
     opened_s: float
@@ -74,12 +74,14 @@ async def in_thread(function: Callable[..., T], *arguments: Any) -> T:
 
 
 class Upstream:
+    """Makes one identity's calls to the cluster."""
+
     def __init__(self, connection: Connection, tenant: str = "") -> None:
         """Stores the connection without opening it. `tenant` is the default for calls that name none."""
         self._connection = connection
         self._tenant = tenant
-        self._opened: _Opened | None = None
-        self._connecting = trio.Lock()
+        self._active: _OpenConnection | None = None
+        self._connect_lock = trio.Lock()
         self._failure: tuple[float, Failure] | None = None  # the latest failure to connect
         self._calls: set[trio.CancelScope] = set()
         self._closed = False
@@ -104,29 +106,29 @@ class Upstream:
         """
         delivered = False
 
-        async def noted(reply: bytes) -> None:
+        async def deliver_and_record(reply: bytes) -> None:
             nonlocal delivered
             delivered = True
             await deliver(reply)
 
         attempts = 0
-        patient_until_s = trio.current_time() + RATE_LIMITED_S_MAX
+        rate_limit_deadline_s = trio.current_time() + RATE_LIMITED_S_MAX
         with self._counting_call(call):
             while True:
-                async with self._using_channel() as opened:
-                    failure = await self._attempt(opened, call, request, noted)
+                async with self._using_channel() as active:
+                    failure = await self._attempt(active, call, request, deliver_and_record)
                 if failure is None:
                     return
-                lost = failure.code == StatusCode.UNAVAILABLE
-                outdated = failure.refusal in (EXPIRED, CA_REPLACED)
-                if outdated or (lost and not (failure.refusal and opened.connection.is_tunnel)):
-                    opened.failed = True
+                is_lost = failure.code == StatusCode.UNAVAILABLE
+                is_outdated = failure.refusal in (EXPIRED, CA_REPLACED)
+                if is_outdated or (is_lost and not (failure.refusal and active.connection.is_tunnel)):
+                    active.failed = True
                 if failure.refusal == TOO_FAST:  # the daemon pauses before this refusal
-                    again = trio.current_time() < patient_until_s
+                    should_retry = trio.current_time() < rate_limit_deadline_s
                 else:
                     attempts += 1
-                    again = attempts < ATTEMPTS_MAX and (outdated or (lost and not call.method.changes))
-                if not again or delivered or not isinstance(request, bytes):
+                    should_retry = attempts < ATTEMPTS_MAX and (is_outdated or (is_lost and not call.method.changes))
+                if not should_retry or delivered or not isinstance(request, bytes):
                     raise failure
 
     @contextlib.contextmanager
@@ -143,12 +145,16 @@ class Upstream:
             raise _session_ended() if self._closed else Failure(StatusCode.DEADLINE_EXCEEDED, "no answer in time")
 
     async def _attempt(
-        self, opened: _Opened, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
+        self,
+        active: _OpenConnection,
+        call: Call,
+        request: bytes | Iterator[bytes],
+        deliver: Callable[[bytes], Awaitable[None]],
     ) -> Failure | None:
         tenant = call.tenant or self._tenant
         try:
             # On the wire every method is a stream in both directions.
-            method: grpc.StreamStreamMultiCallable[bytes, bytes] = opened.channel.stream_stream(call.method.path)
+            method: grpc.StreamStreamMultiCallable[bytes, bytes] = active.channel.stream_stream(call.method.path)
             replies = method(
                 iter([request]) if isinstance(request, bytes) else request,
                 timeout=call.timeout_s,
@@ -157,7 +163,7 @@ class Upstream:
         except ValueError:  # the channel was closed
             return Failure(StatusCode.UNAVAILABLE, "the connection to the cluster was lost")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch, opened)
+            nursery.start_soon(self._watch_connection, active)
             try:
                 while (reply := await in_thread(next, replies, None)) is not None:
                     await deliver(reply)
@@ -168,51 +174,51 @@ class Upstream:
                 nursery.cancel_scope.cancel()
         return None
 
-    async def _watch(self, opened: _Opened) -> None:
+    async def _watch_connection(self, active: _OpenConnection) -> None:
         while True:
             await trio.sleep(WATCH_INTERVAL_S)
-            await self._check(opened, WATCH_INTERVAL_S)
-            if opened is not self._opened or self._is_old(opened):
+            await self._check(active, WATCH_INTERVAL_S)
+            if active is not self._active or self._is_old(active):
                 with contextlib.suppress(Failure):
                     await self._current()  # a login that is not refreshed ends its streams
 
-    async def _check(self, opened: _Opened, unchecked_s_max: float) -> None:
-        if trio.current_time() - opened.checked_s < unchecked_s_max:
+    async def _check(self, active: _OpenConnection, unchecked_s_max: float) -> None:
+        if trio.current_time() - active.checked_s < unchecked_s_max:
             return
-        opened.checked_s = trio.current_time()
-        has_leader = await in_thread(opened.connection.has_leader)
-        opened.failed |= not has_leader
-        opened.missed_checks = opened.missed_checks + 1 if has_leader is None else 0
-        if opened.missed_checks >= MISSED_CHECKS_MAX:  # a voter that only lacks a leader still serves shells and logs
-            opened.connection.close()
+        active.checked_s = trio.current_time()
+        has_leader = await in_thread(active.connection.has_leader)
+        active.failed |= not has_leader
+        active.missed_checks = active.missed_checks + 1 if has_leader is None else 0
+        if active.missed_checks >= MISSED_CHECKS_MAX:  # a voter that only lacks a leader still serves shells and logs
+            active.connection.close()
 
     @contextlib.asynccontextmanager
-    async def _using_channel(self) -> AsyncIterator[_Opened]:
-        opened = await self._current()
-        opened.calls += 1
+    async def _using_channel(self) -> AsyncIterator[_OpenConnection]:
+        active = await self._current()
+        active.calls += 1
         try:
-            yield opened
+            yield active
         finally:
-            opened.calls -= 1
-            if opened is not self._opened and not opened.calls:
-                opened.connection.close()
+            active.calls -= 1
+            if active is not self._active and not active.calls:
+                active.connection.close()
 
-    async def _current(self) -> _Opened:
-        asked_s = trio.current_time()
-        async with self._connecting:
-            if self._failure is not None and self._failure[0] > asked_s:  # waiting callers share one failure
+    async def _current(self) -> _OpenConnection:
+        requested_s = trio.current_time()
+        async with self._connect_lock:
+            if self._failure is not None and self._failure[0] > requested_s:  # waiting callers share one failure
                 raise self._failure[1]
-            if (opened := self._opened) is not None and not opened.failed:
-                await self._check(opened, UNCHECKED_S_MAX)
-            if opened is not None and (opened.failed or self._is_old(opened)):
+            if (active := self._active) is not None and not active.failed:
+                await self._check(active, UNCHECKED_S_MAX)
+            if active is not None and (active.failed or self._is_old(active)):
                 self._retire()
-            if self._opened is None and not self._closed:
+            if self._active is None and not self._closed:
                 await self._open()
             if self._closed:
                 self._retire()
-            if self._opened is None:
+            if self._active is None:
                 raise _session_ended()
-            return self._opened
+            return self._active
 
     async def _open(self) -> None:
         try:
@@ -221,19 +227,19 @@ class Upstream:
         except Failure as failure:
             self._failure = trio.current_time(), failure
             raise
-        self._opened = _Opened(self._connection, channel, trio.current_time(), trio.current_time())
+        self._active = _OpenConnection(self._connection, channel, trio.current_time(), trio.current_time())
 
-    def _is_old(self, opened: _Opened) -> bool:
-        return not opened.connection.is_tunnel and trio.current_time() - opened.opened_s > CONNECTION_S_MAX
+    def _is_old(self, active: _OpenConnection) -> bool:
+        return not active.connection.is_tunnel and trio.current_time() - active.opened_s > CONNECTION_S_MAX
 
     def _retire(self) -> None:
         """Stops using the connection for new calls. Its open calls continue."""
-        opened = self._opened
-        self._opened = None
-        if opened is not None:
-            self._connection = opened.connection.successor(failed=opened.failed)
-            if not opened.calls:
-                opened.connection.close()
+        active = self._active
+        self._active = None
+        if active is not None:
+            self._connection = active.connection.successor(failed=active.failed)
+            if not active.calls:
+                active.connection.close()
 
 
 def _session_ended() -> Failure:

@@ -25,29 +25,29 @@ LINGER_S = 0.5  # closing while the client still sends resets the connection, wh
 
 async def serve_websocket(request: Request, method: Method, upstream: Upstream) -> None:
     await _accept(request)
-    sending, receiving = trio.open_memory_channel[bytes](QUEUED_MESSAGES_MAX)
+    send_channel, receive_channel = trio.open_memory_channel[bytes](QUEUED_MESSAGES_MAX)
     token = trio.lowlevel.current_trio_token()
 
     def messages() -> Iterator[bytes]:
         """Yields the client's messages. It runs in a gRPC thread."""
         with contextlib.suppress(trio.EndOfChannel, trio.ClosedResourceError, trio.RunFinishedError, trio.Cancelled):
             while True:
-                yield trio.from_thread.run(receiving.receive, trio_token=token)
+                yield trio.from_thread.run(receive_channel.receive, trio_token=token)
 
     async def read() -> None:
         while (event := await request.receive())["type"] == "websocket.receive":
             if event.get("bytes") is None:
-                sending.close()
+                send_channel.close()
                 continue
             with contextlib.suppress(trio.ClosedResourceError):
-                await sending.send(event["bytes"])
+                await send_channel.send(event["bytes"])
         nursery.cancel_scope.cancel()
 
     async def deliver(reply: bytes) -> None:
         await request.send({"type": "websocket.send", "bytes": reply})
 
     failure = None
-    with receiving:
+    with receive_channel:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read)
             try:
@@ -68,8 +68,8 @@ async def refuse_websocket(request: Request, failure: Failure) -> None:
 async def _accept(request: Request) -> None:
     request.has_begun = True
     await request.receive()
-    offered = PROTOCOL in request.subprotocols
-    await request.send({"type": "websocket.accept", "subprotocol": PROTOCOL if offered else None})
+    is_offered = PROTOCOL in request.subprotocols
+    await request.send({"type": "websocket.accept", "subprotocol": PROTOCOL if is_offered else None})
 
 
 async def _end(request: Request, failure: Failure | None) -> None:
