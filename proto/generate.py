@@ -18,7 +18,7 @@ def compile_into(target: Path) -> None:
     from grpc_tools import protoc
 
     root = FOLDER.parent
-    for names, extra in (
+    for names, output_options in (
         (
             sorted(path.stem for path in FOLDER.glob("*.proto")),
             [f"--python_out={target}", f"--mypy_out=quiet:{target}"],
@@ -27,7 +27,7 @@ def compile_into(target: Path) -> None:
     ):
         files = [f"proto/{name}.proto" for name in names]
         include = Path(protoc.__file__).parent / "_proto"
-        arguments = ["protoc", f"-I{root}", f"-I{include}", *extra, *files]
+        arguments = ["protoc", f"-I{root}", f"-I{include}", *output_options, *files]
         if protoc.main(arguments) != 0:
             raise RuntimeError(f"protoc refused one of {', '.join(files)}; its message is above")
 
@@ -39,26 +39,28 @@ def read_stubs(folder: Path) -> dict[str, bytes]:
 
 def _report_undeclared() -> bool:
     """Prints the methods that have no access rule, and returns whether there are any."""
-    found = False
+    has_undeclared = False
     for name in WITH_SERVICES:
         for service in importlib.import_module(f"proto.{name}_pb2").DESCRIPTOR.services_by_name.values():
             for method in undeclared(service.full_name, [method.name for method in service.methods]):
                 sys.stderr.write(f"proto/rules/callers.py does not say who may call {method} of {service.name}\n")
-                found = True
-    return found
+                has_undeclared = True
+    return has_undeclared
 
 
 def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         compile_into(Path(folder))
-        fresh = read_stubs(Path(folder) / "proto")
+        new_stubs = read_stubs(Path(folder) / "proto")
     if "--check" in sys.argv[1:]:
-        present = read_stubs(FOLDER)
-        stale = sorted(name for name in fresh.keys() | present.keys() if fresh.get(name) != present.get(name))
-        if stale:
-            sys.stderr.write(f"stubs are not up to date: {', '.join(stale)}; run: python -m proto.generate\n")
-        return 1 if stale or _report_undeclared() else 0
-    for name, content in fresh.items():
+        current_stubs = read_stubs(FOLDER)
+        stale_names = sorted(
+            name for name in new_stubs.keys() | current_stubs.keys() if new_stubs.get(name) != current_stubs.get(name)
+        )
+        if stale_names:
+            sys.stderr.write(f"stubs are not up to date: {', '.join(stale_names)}; run: python -m proto.generate\n")
+        return 1 if stale_names or _report_undeclared() else 0
+    for name, content in new_stubs.items():
         (FOLDER / name).write_bytes(content)
     return 0
 

@@ -1,8 +1,7 @@
 """Verifies a cluster's succession of CAs.
 
-Each is signed by its predecessor, so a client that trusts one can verify the later ones.
-
-They do not form an X.509 chain, because a CA's path length is 0.
+Each CA is signed ("endorsed") by its predecessor, so a client that trusts one can verify the later ones. They do not
+form an X.509 chain, because a CA's path length is 0.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from proto.nodes_pb2 import Cluster
 from proto.rotation_pb2 import Authority
 
 AUTHORITIES_MAX = 16  # the oldest are forgotten
-SIGNATURES_KEPT_MAX = 4096  # a daemon asks for the issuer of every caller's certificate
+SIGNATURES_KEPT_MAX = 4096  # results are cached, since a daemon checks the issuer of every caller's certificate
 _SIGNATURE = ec.ECDSA(hashes.SHA256())
 
 
@@ -68,20 +67,22 @@ def endorse(key: ec.EllipticCurvePrivateKey, successor: x509.Certificate) -> byt
     return key.sign(_statement(successor), _SIGNATURE)
 
 
-def verified_cas(source: Cluster | JoinGreeting, known: Collection[bytes]) -> list[x509.Certificate]:
-    """Returns the trusted CAs that have a `known` fingerprint or descend from such a CA. Raises ValueError."""
-    listed = authorities_of(source)
-    if len(listed) > AUTHORITIES_MAX:
+def verified_cas(source: Cluster | JoinGreeting, trusted_fingerprints: Collection[bytes]) -> list[x509.Certificate]:
+    """Returns the trusted CAs that are in `trusted_fingerprints` or descend from one. Raises ValueError."""
+    authorities = authorities_of(source)
+    if len(authorities) > AUTHORITIES_MAX:
         raise ValueError(f"more than {AUTHORITIES_MAX} CAs are listed")
-    found: list[x509.Certificate] = []
+    verified: list[x509.Certificate] = []
     previous: x509.Certificate | None = None
-    for authority in listed:
+    for authority in authorities:
         certificate = x509.load_pem_x509_certificate(authority.certificate_pem)
-        believed = ca_fingerprint(certificate) in known or _endorses(previous, certificate, authority.endorsement)
-        previous = certificate if believed else None
-        if believed and authority.trusted:
-            found.append(certificate)
-    return found
+        is_verified = ca_fingerprint(certificate) in trusted_fingerprints or _endorses(
+            previous, certificate, authority.endorsement
+        )
+        previous = certificate if is_verified else None
+        if is_verified and authority.trusted:
+            verified.append(certificate)
+    return verified
 
 
 def _endorses(ca: x509.Certificate | None, successor: x509.Certificate, endorsement: bytes) -> bool:

@@ -1,7 +1,7 @@
 """Encrypts and decrypts a whole backup file (proto/formats/backup_file.py).
 
     "fairway encrypted backup 1\\n"
-    length (1 byte), BackupSeal        salt and scrypt's numbers
+    length (1 byte), BackupSeal        the salt and scrypt parameters
     pieces                             AES-256-GCM of PIECE_BYTES each; the last one is shorter, and may be empty
 
 A piece's nonce is its number, so pieces cannot be reordered. A truncated file lacks the short last piece.
@@ -33,23 +33,23 @@ class Envelope:
         """Writes the file's header. The seal must be new, because its key may encrypt only one file."""
         self._file = file
         self._cipher = _cipher(sealing_key)
-        self._waiting = bytearray()
-        self._count = 0
+        self._buffer = bytearray()
+        self._piece_number = 0
         file.write(MAGIC + bytes([seal.ByteSize()]) + seal.SerializeToString())
 
     def write(self, data: bytes) -> None:
-        self._waiting += data
-        while len(self._waiting) >= PIECE_BYTES:
+        self._buffer += data
+        while len(self._buffer) >= PIECE_BYTES:
             self._write_piece()
 
     def finish(self) -> None:
         self._write_piece()
 
     def _write_piece(self) -> None:
-        piece = bytes(self._waiting[:PIECE_BYTES])
-        self._file.write(self._cipher.encrypt(self._count.to_bytes(_NONCE_BYTES), piece, None))
-        del self._waiting[:PIECE_BYTES]
-        self._count += 1
+        piece = bytes(self._buffer[:PIECE_BYTES])
+        self._file.write(self._cipher.encrypt(self._piece_number.to_bytes(_NONCE_BYTES), piece, None))
+        del self._buffer[:PIECE_BYTES]
+        self._piece_number += 1
 
 
 def read_seal(file: BinaryIO) -> BackupSeal | None:

@@ -30,13 +30,13 @@ MAGIC = b"fairway backup\n"
 FORMAT = 1
 FILES_FORMAT = 2  # project files follow the state
 RECORD_BYTES_MAX = 16 << 20
-DATA_BYTES_MAX = 4 << 30  # of the snapshot's stream
+DATA_BYTES_MAX = 4 << 30  # the largest uncompressed snapshot stream
 COMPRESSION_LEVEL = 6
 _LENGTH = struct.Struct(">I")
 
 
 class BackupBroken(ValueError):
-    """The file is not a backup, is damaged, or has a newer format. The message says which."""
+    """Reports that a file is not a backup, is damaged, or has a newer format."""
 
 
 class BackupWriter:
@@ -73,10 +73,10 @@ class BackupWriter:
 
     def end(self) -> bytes:
         """Returns the end record, with the checksum and the optional HMAC."""
-        last = BackupEnd(data_bytes=self._data_bytes, sha256=self._digest.digest())
+        end_record = BackupEnd(data_bytes=self._data_bytes, sha256=self._digest.digest())
         if self._sealing_key:
-            last.hmac_sha256 = passphrase.authentication(self._sealing_key, last.sha256)
-        return self._record(BackupRecord(end=last))
+            end_record.hmac_sha256 = passphrase.authentication(self._sealing_key, end_record.sha256)
+        return self._record(BackupRecord(end=end_record))
 
     def _data(self, compressed: bytes) -> bytes:
         return self._record(BackupRecord(data=compressed)) if compressed else b""
@@ -116,9 +116,9 @@ def check_author(file: BinaryIO, header: BackupHeader, sealing_key: bytes) -> No
     file.seek(0)
     end = BackupEnd()
     digest_before = b""
-    for record, before in _records(file, hashlib.sha256()):
+    for record, preceding_digest in _records(file, hashlib.sha256()):
         end = record.end
-        digest_before = before
+        digest_before = preceding_digest
     if not hmac.compare_digest(end.hmac_sha256, passphrase.authentication(sealing_key, digest_before)):
         raise BackupBroken("somebody who does not know its passphrase has changed it")
 
@@ -144,18 +144,18 @@ def verify(file: BinaryIO) -> BackupContents:
     finished = False
     for count, record in enumerate(read_stream(file), 1):
         contents.data_bytes += record.ByteSize() + _LENGTH.size
-        which = record.WhichOneof("record")
-        if (which == "header") != (count == 1) or finished:
+        record_kind = record.WhichOneof("record")
+        if (record_kind == "header") != (count == 1) or finished:
             raise BackupBroken(f"record {count} of the state is out of place")
-        if which == "header":
+        if record_kind == "header":
             contents.snapshot = record.header
-        elif which == "object":
+        elif record_kind == "object":
             table = record.object.table
             if table not in classes:
                 raise BackupBroken(f"record {count} of the state is of a table {table!r} that the header does not name")
             _parse(classes[table], record.object.object, f"an object of {table}")
             contents.counts[table] = contents.counts.get(table, 0) + 1
-        elif which == "end":
+        elif record_kind == "end":
             finished = True
             if record.end.record_count != count:
                 raise BackupBroken(f"the state has {count} records, its end says {record.end.record_count}")
@@ -178,11 +178,11 @@ def _message_class(table: str, name: str) -> type[Message]:
     return message_factory.GetMessageClass(descriptor)
 
 
-def _parse(kind: type[Message], content: bytes, what: str) -> None:
+def _parse(kind: type[Message], content: bytes, description: str) -> None:
     try:
         kind.FromString(content)
     except DecodeError as error:
-        raise BackupBroken(f"{what} cannot be read") from error
+        raise BackupBroken(f"{description} cannot be read") from error
 
 
 def _header(records: Iterator[tuple[BackupRecord, bytes]]) -> BackupHeader:
@@ -217,17 +217,17 @@ def _records(file: BinaryIO, digest: hashlib._Hash) -> Iterator[tuple[BackupReco
             record = BackupRecord.FromString(content)
         except DecodeError as error:
             raise BackupBroken("a record cannot be read: bytes of it have changed") from error
-        before = digest.digest()
+        preceding_digest = digest.digest()
         digest.update(prefix + content)
-        yield record, before
+        yield record, preceding_digest
 
 
 def _inflated(records: Iterator[tuple[BackupRecord, bytes]], file: BinaryIO, digest: hashlib._Hash) -> Iterator[bytes]:
     inflate = zlib.decompressobj()
     total = 0
     for record, digest_before in records:
-        which = record.WhichOneof("record")
-        if which == "data":
+        record_kind = record.WhichOneof("record")
+        if record_kind == "data":
             try:
                 piece = inflate.decompress(record.data, RECORD_BYTES_MAX)
                 while piece:
@@ -238,7 +238,7 @@ def _inflated(records: Iterator[tuple[BackupRecord, bytes]], file: BinaryIO, dig
                     piece = inflate.decompress(inflate.unconsumed_tail, RECORD_BYTES_MAX)
             except zlib.error as error:
                 raise BackupBroken("its data cannot be inflated: bytes of it have changed") from error
-        elif which == "end":
+        elif record_kind == "end":
             if record.end.sha256 != digest_before:
                 raise BackupBroken("its checksum differs: bytes of it have changed")
             if record.end.data_bytes != total or not inflate.eof:
@@ -246,7 +246,7 @@ def _inflated(records: Iterator[tuple[BackupRecord, bytes]], file: BinaryIO, dig
             if file.read(1):
                 raise BackupBroken("something follows its end")
             return
-        elif which != "files" or not inflate.eof:
+        elif record_kind != "files" or not inflate.eof:
             raise BackupBroken("a record is out of place")
     raise BackupBroken("it has no end: it was cut off")
 

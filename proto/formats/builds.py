@@ -26,7 +26,7 @@ _WHEEL_RECORD = re.compile(r"fairway-([^/]+)\.dist-info/RECORD")
 # A Debian package is an ar archive, and control.tar is its second member (deb(5)).
 _CONTROL_OFFSET = 72
 _HEADER_BYTES = 60
-_SIZE = slice(48, 58)
+_SIZE_FIELD = slice(48, 58)
 
 
 @dataclass(frozen=True)
@@ -55,32 +55,32 @@ def digest_of_record(record: str) -> str:
 
 
 def version_in_name(file_name: str) -> str:
-    found = _FILE_NAME.fullmatch(file_name)
-    return found[1] if found else ""
+    match = _FILE_NAME.fullmatch(file_name)
+    return match[1] if match else ""
 
 
 def identify(package: Path) -> BuildId:
     """Returns the build in a wheel or Debian package. If the content does not tell, the file's name may."""
     with package.open("rb") as file:
         try:
-            found = _of_debian_package(file) if file.read(len(DEB_MAGIC)) == DEB_MAGIC else _of_wheel(file)
+            build = _identify_debian_package(file) if file.read(len(DEB_MAGIC)) == DEB_MAGIC else _identify_wheel(file)
         except (ValueError, LookupError, EOFError, csv.Error, tarfile.TarError, zipfile.BadZipFile, zlib.error):
-            found = BuildId()  # hosts reject a damaged package; Python cannot read the Zstandard of older ones
-    return found if _VERSION.fullmatch(found.version) else BuildId(version_in_name(package.name))
+            build = BuildId()  # hosts reject a damaged package; Python cannot read the Zstandard of older ones
+    return build if _VERSION.fullmatch(build.version) else BuildId(version_in_name(package.name))
 
 
-def _of_wheel(file: io.BufferedReader) -> BuildId:
+def _identify_wheel(file: io.BufferedReader) -> BuildId:
     with zipfile.ZipFile(file) as archive:
         for name in archive.namelist():
-            if found := _WHEEL_RECORD.fullmatch(name):
+            if match := _WHEEL_RECORD.fullmatch(name):
                 with archive.open(name) as record:
-                    return BuildId(found[1], digest_of_record(record.read(METADATA_BYTES_MAX).decode()))
+                    return BuildId(match[1], digest_of_record(record.read(METADATA_BYTES_MAX).decode()))
     return BuildId()
 
 
-def _of_debian_package(file: io.BufferedReader) -> BuildId:
+def _identify_debian_package(file: io.BufferedReader) -> BuildId:
     file.seek(_CONTROL_OFFSET)
-    size_bytes = int(file.read(_HEADER_BYTES)[_SIZE])
+    size_bytes = int(file.read(_HEADER_BYTES)[_SIZE_FIELD])
     with tarfile.open(fileobj=io.BytesIO(file.read(min(size_bytes, METADATA_BYTES_MAX)))) as archive:
         control = archive.extractfile("./control")
         fields = email.message_from_bytes(control.read(METADATA_BYTES_MAX) if control else b"")

@@ -28,9 +28,9 @@ class Envelopes:
     """Seals and opens messages on either side. All methods raise ValueError for an invalid key or envelope."""
 
     def __init__(self, own_secret: bytes, other_public_key: bytes, certificate_request_pem: bytes) -> None:
-        shared = _private_key(own_secret).exchange(X25519PublicKey.from_public_bytes(other_public_key))
-        both = b"".join(sorted((public_key_of(own_secret), other_public_key)))
-        self._cipher = AESGCM(_derived(shared, b"fairway/envelope/" + both + certificate_request_pem))
+        shared_secret = _private_key(own_secret).exchange(X25519PublicKey.from_public_bytes(other_public_key))
+        public_keys = b"".join(sorted((public_key_of(own_secret), other_public_key)))
+        self._cipher = AESGCM(_derived(shared_secret, b"fairway/envelope/" + public_keys + certificate_request_pem))
 
     def seal(self, message: Message) -> bytes:
         nonce = secrets.token_bytes(_NONCE_BYTES)

@@ -32,7 +32,7 @@ _AUTHENTICATES = b"HMAC"
 
 
 class WrongPassphrase(ValueError):
-    """The seal does not open, or the passphrase is invalid. The message says why."""
+    """Reports that a seal does not open, or that the passphrase is invalid."""
 
 
 def passphrase_of(content: bytes) -> bytes:
@@ -48,8 +48,8 @@ def passphrase_of(content: bytes) -> bytes:
 
 def spellings(passphrase: bytes) -> list[bytes]:
     """Returns the passphrase and its variants with the invisible characters that an editor may have added."""
-    others = (start + visible(passphrase) + end for end in (b"", b" ") for start in (b"", codecs.BOM_UTF8))
-    return [*dict.fromkeys((passphrase, *others))]
+    variants = (start + visible(passphrase) + end for end in (b"", b" ") for start in (b"", codecs.BOM_UTF8))
+    return [*dict.fromkeys((passphrase, *variants))]
 
 
 def visible(passphrase: bytes) -> bytes:
@@ -85,10 +85,10 @@ def sealed(seal: BackupSeal, key: bytes, secret: bytes, cluster_id: str, *, auth
     nonce = secrets.token_bytes(_NONCE_BYTES)
     if authenticates:
         nonce = nonce[: -len(_AUTHENTICATES)] + _AUTHENTICATES
-    filled = BackupSeal()
-    filled.CopyFrom(seal)
-    filled.sealed_cluster_key = _FORMAT + nonce + AESGCM(key).encrypt(nonce, secret, _context(cluster_id))
-    return filled
+    filled_seal = BackupSeal()
+    filled_seal.CopyFrom(seal)
+    filled_seal.sealed_cluster_key = _FORMAT + nonce + AESGCM(key).encrypt(nonce, secret, _context(cluster_id))
+    return filled_seal
 
 
 def unsealed(seal: BackupSeal, key: bytes, cluster_id: str) -> bytes:
@@ -111,8 +111,8 @@ def authenticates(seal: BackupSeal) -> bool:
 
 def authentication(key: bytes, digest: bytes) -> bytes:
     """Returns the HMAC-SHA256 of a backup's digest, under a key derived from `key`."""
-    own = hmac.digest(key, b"fairway/backup/hmac", "sha256")
-    return hmac.digest(own, digest, "sha256")
+    hmac_key = hmac.digest(key, b"fairway/backup/hmac", "sha256")
+    return hmac.digest(hmac_key, digest, "sha256")
 
 
 def _context(cluster_id: str) -> bytes:

@@ -12,14 +12,14 @@ import urllib.parse
 from collections.abc import Mapping
 
 # Each host's SELinux policy sets the first. xfs lists each ACL a second time under the other two.
-_LEFT_OUT = ("security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT")
+_IGNORED_ATTRIBUTES = ("security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT")
 _PREFIX = "SCHILY.xattr."
 _ACLS = {"SCHILY.acl.access": "system.posix_acl_access", "SCHILY.acl.default": "system.posix_acl_default"}
 _ESSENTIAL = ("user.", "trusted.", "security.capability", *_ACLS.values())
 # <linux/posix_acl_xattr.h>
 _ACL_VERSION = 2
 _NO_ID = 0xFFFFFFFF
-_ACL_TAGS = {"user": (0x1, 0x2), "group": (0x4, 0x8), "mask": (0x10, 0x10), "other": (0x20, 0x20)}  # without, with id
+_ACL_TAGS = {"user": (0x1, 0x2), "group": (0x4, 0x8), "mask": (0x10, 0x10), "other": (0x20, 0x20)}  # (no id, with id)
 
 
 def is_essential(name: str) -> bool:
@@ -39,13 +39,13 @@ def records_of(attributes: Mapping[str, bytes]) -> dict[str, str]:
     return {
         _PREFIX + _escaped(name): value.decode("utf-8", "surrogateescape")
         for name, value in attributes.items()
-        if name not in _LEFT_OUT
+        if name not in _IGNORED_ATTRIBUTES
     }
 
 
 def attributes_of(records: Mapping[str, str]) -> dict[str, bytes]:
     """Returns the extended attributes in pax records. Raises ValueError for an ACL that cannot be applied."""
-    found = {
+    attributes = {
         os.fsdecode(urllib.parse.unquote_to_bytes(key.removeprefix(_PREFIX).encode("utf-8", "surrogateescape"))): (
             value.encode("utf-8", "surrogateescape")
         )
@@ -53,9 +53,9 @@ def attributes_of(records: Mapping[str, str]) -> dict[str, bytes]:
         if key.startswith(_PREFIX)
     }
     for key, name in _ACLS.items():
-        if name not in found and records.get(key, "").strip():
-            found[name] = _acl(records[key])
-    return {name: value for name, value in found.items() if name not in _LEFT_OUT}
+        if name not in attributes and records.get(key, "").strip():
+            attributes[name] = _acl(records[key])
+    return {name: value for name, value in attributes.items() if name not in _IGNORED_ATTRIBUTES}
 
 
 def time_text(unix_ns: int) -> str:
@@ -79,13 +79,13 @@ def _acl(text: str) -> bytes:
     entries = []
     for line in text.replace(",", "\n").splitlines():
         if line := line.partition("#")[0].strip():
-            kind, who, rights, *number = line.split(":")
-            who = number[0] if number else who
-            if kind not in _ACL_TAGS or (who and not (who.isdecimal() and int(who) < _NO_ID)):
+            kind, qualifier, permissions, *number = line.split(":")
+            qualifier = number[0] if number else qualifier
+            if kind not in _ACL_TAGS or (qualifier and not (qualifier.isdecimal() and int(qualifier) < _NO_ID)):
                 raise ValueError(
                     f"its ACL entry {line!r} has no numeric id; pack the archive with --xattrs --xattrs-include='*'"
                 )
-            bits = sum(bit for letter, bit in (("r", 4), ("w", 2), ("x", 1)) if letter in rights)
-            entries.append((_ACL_TAGS[kind][bool(who)], int(who) if who else _NO_ID, bits))
-    packed = (struct.pack("<HHI", tag, bits, who) for tag, who, bits in sorted(entries))
+            bits = sum(bit for letter, bit in (("r", 4), ("w", 2), ("x", 1)) if letter in permissions)
+            entries.append((_ACL_TAGS[kind][bool(qualifier)], int(qualifier) if qualifier else _NO_ID, bits))
+    packed = (struct.pack("<HHI", tag, bits, qualifier) for tag, qualifier, bits in sorted(entries))
     return struct.pack("<I", _ACL_VERSION) + b"".join(packed)

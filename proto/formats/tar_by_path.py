@@ -27,30 +27,31 @@ _NOT_ON_WINDOWS = re.compile(
 def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes]:
     """Streams an archive that holds `path` as `name`, without following links. Raises OSError or CopyRefused."""
 
-    def pieces(here: Path, name: str, depth: int) -> Iterator[bytes]:
-        info = here.lstat()
+    def pieces(current_path: Path, name: str, depth: int) -> Iterator[bytes]:
+        info = current_path.lstat()
         header = tarfile.TarInfo(name)
         header.mode = mode_of(info.st_mode)
         header.mtime = max(int(info.st_mtime), 0)
         header.uid = info.st_uid
         header.gid = info.st_gid
         if stat.S_ISLNK(info.st_mode):
-            header.type, header.linkname = tarfile.SYMTYPE, here.readlink().as_posix()
+            header.type = tarfile.SYMTYPE
+            header.linkname = current_path.readlink().as_posix()
             yield packed_header(header)
         elif stat.S_ISDIR(info.st_mode):
             if depth >= DEPTH_MAX:
                 raise CopyRefused(f"{name} is nested more than {DEPTH_MAX} folders deep")
             header.type = tarfile.DIRTYPE
             yield packed_header(header)
-            for below in here.iterdir():
-                yield from pieces(below, f"{name}/{below.name}", depth + 1)
+            for child in current_path.iterdir():
+                yield from pieces(child, f"{name}/{child.name}", depth + 1)
         elif stat.S_ISREG(info.st_mode):
-            with here.open("rb") as file:
-                header.size = left = info.st_size
+            with current_path.open("rb") as file:
+                header.size = remaining_bytes = info.st_size
                 yield packed_header(header)
-                while count := min(left, CHUNK_BYTES):
+                while count := min(remaining_bytes, CHUNK_BYTES):
                     yield file.read(count).ljust(count, b"\0")  # it may have shrunk
-                    left -= count
+                    remaining_bytes -= count
             yield bytes(-header.size % tarfile.BLOCKSIZE)
 
     path.lstat()  # raises now instead of during the stream
@@ -74,23 +75,25 @@ class Unpacking:
                     if not (entry.isdir() or entry.isreg() or entry.issym() or entry.islnk()):
                         self.skipped = [*self.skipped, printable(entry.name)][:SKIPPED_MAX]
                     elif parts := renamed(parts_of(entry.name), first, name):
-                        linked = renamed(parts_of(entry.linkname), first, name) if entry.islnk() else []
+                        link_parts = renamed(parts_of(entry.linkname), first, name) if entry.islnk() else []
                         with errors_naming("/".join(parts)):
-                            self._take(archive, entry, parts, linked)
+                            self._extract(archive, entry, parts, link_parts)
                         self.file_count += 1
         except tarfile.TarError as error:
             raise CopyRefused(f"this is no whole tar archive: {error}") from error
 
     def _path(self, parts: list[str]) -> Path:
-        """Returns an entry's path, and creates its parents. None may be a link, which the container could control."""
-        if self.windows_names and (bad := next(filter(_NOT_ON_WINDOWS.fullmatch, parts), "")):
-            raise CopyRefused(f"Windows does not allow the file name {bad!r}; copy to - to get a tar archive")
+        """Returns an entry's path and creates its parents, which must not be links that the container could control."""
+        if self.windows_names and (invalid_name := next(filter(_NOT_ON_WINDOWS.fullmatch, parts), "")):
+            raise CopyRefused(f"Windows does not allow the file name {invalid_name!r}; copy to - to get a tar archive")
         path = self.folder
         for part in parts[:-1]:
             _make_folder(path := path / part, 0o755)
         return path / parts[-1]
 
-    def _take(self, archive: tarfile.TarFile, entry: tarfile.TarInfo, parts: list[str], linked: list[str]) -> None:
+    def _extract(
+        self, archive: tarfile.TarFile, entry: tarfile.TarInfo, parts: list[str], link_parts: list[str]
+    ) -> None:
         path = self._path(parts)
         if entry.isdir():
             _make_folder(path, entry.mode & 0o777 | 0o700)
@@ -100,7 +103,7 @@ class Unpacking:
             if entry.issym():
                 temporary.symlink_to(entry.linkname)
             elif entry.islnk():
-                if not linked or (source := self._path(linked)).is_symlink():
+                if not link_parts or (source := self._path(link_parts)).is_symlink():
                     raise CopyRefused(f"the hard link {entry.name} does not lead to a file in the archive")
                 temporary.hardlink_to(source)
             else:

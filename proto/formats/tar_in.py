@@ -22,7 +22,7 @@ from proto.rules.copy_rules import CopyRefused, parts_of, printable
 
 CHUNK_BYTES = 128 << 10
 SKIPPED_MAX = 20
-_MAGIC = slice(257, 262)  # in a header
+_MAGIC = slice(257, 262)  # the position of "ustar" in a tar header
 
 
 class Incoming(Protocol):
@@ -54,7 +54,7 @@ class Unpacking:
     byte_count: int = 0
     skipped: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    _made: list[tuple[list[str], tarfile.TarInfo]] = field(default_factory=list)
+    _pending_folders: list[tuple[list[str], tarfile.TarInfo]] = field(default_factory=list)  # metadata not set yet
 
     def unpack(self, incoming: Incoming, first: str | None, name: str) -> None:
         """Unpacks the stream, and renames the top entry `first` to `name`.
@@ -62,9 +62,9 @@ class Unpacking:
         An empty `name` strips that prefix. If `first` is None, all entries keep their names. Raises CopyRefused, or
         OSError with the entry's name as its filename.
         """
-        kind = _WholeEntry if self.exact else tarfile.TarInfo
+        entry_class = _StrictTarInfo if self.exact else tarfile.TarInfo
         try:
-            with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES, tarinfo=kind) as archive:  # type: ignore[call-overload]
+            with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES, tarinfo=entry_class) as archive:  # type: ignore[call-overload]
                 for entry in entries(archive):
                     regions = tar_sparse.regions_of(entry)
                     parts = renamed(parts_of(entry.name), first, name)
@@ -73,10 +73,10 @@ class Unpacking:
                         with errors_naming(entry.name if self.exact else "/".join(parts)):
                             if self.before_file is not None and entry.isreg() and entry.sparse is None:
                                 self.before_file(entry.size)
-                            self._take(archive, entry, regions, parts, first, name)
+                            self._extract(archive, entry, regions, parts, first, name)
                     if entry.sparse is not None:  # after a large sparse file, tarfile seeks to the wrong offset
-                        stored = sum(length for _, length in regions)
-                        archive.offset = entry.offset_data + stored + -stored % tarfile.BLOCKSIZE
+                        stored_bytes = sum(length for _, length in regions)
+                        archive.offset = entry.offset_data + stored_bytes + -stored_bytes % tarfile.BLOCKSIZE
                 if self.exact:
                     _check_rest(archive)
             self._finish_folders([])
@@ -86,7 +86,7 @@ class Unpacking:
             with suppress(OSError, CopyRefused):
                 self._finish_folders([])
 
-    def _take(
+    def _extract(
         self,
         archive: tarfile.TarFile,
         entry: tarfile.TarInfo,
@@ -96,13 +96,13 @@ class Unpacking:
         name: str,
     ) -> None:
         if entry.isdir():
-            self._folder(parts, entry)
+            self._make_folder(parts, entry)
         elif entry.islnk():
-            self._hard_link(renamed(parts_of(entry.linkname), first, name), parts)
+            self._make_hard_link(renamed(parts_of(entry.linkname), first, name), parts)
         elif entry.isreg():
-            self._file(archive, entry, regions, parts)
+            self._write_file(archive, entry, regions, parts)
         elif entry.issym() or entry.isfifo() or (self.exact and entry.isdev()):
-            self._special(entry, parts)
+            self._make_special_file(entry, parts)
         else:
             if self.exact:
                 self._warn(f"{entry.name} was skipped: its type {entry.type.decode('latin-1')!r} is not known")
@@ -111,24 +111,24 @@ class Unpacking:
             return
         self.file_count += 1
 
-    def _folder(self, parts: list[str], entry: tarfile.TarInfo) -> None:
-        with self._open(parts[:-1]) as above:
+    def _make_folder(self, parts: list[str], entry: tarfile.TarInfo) -> None:
+        with self._open(parts[:-1]) as parent_folder:
             try:
-                os.mkdir(parts[-1], 0o700, dir_fd=above)
+                os.mkdir(parts[-1], 0o700, dir_fd=parent_folder)
             except FileExistsError:
                 os.close(self.open_folder(parts))  # raises NotADirectoryError if it is not a folder
                 if not self.exact:  # in exact mode, the archive has listed the folder after its contents
                     return
-        self._made.append((parts, entry))
+        self._pending_folders.append((parts, entry))
 
     def _finish_folders(self, next_parts: list[str]) -> None:
         """Sets the metadata of each new folder once no more entries go into it."""
-        while self._made and next_parts[: len(self._made[-1][0])] != self._made[-1][0]:
-            parts, entry = self._made.pop()
+        while self._pending_folders and next_parts[: len(self._pending_folders[-1][0])] != self._pending_folders[-1][0]:
+            parts, entry = self._pending_folders.pop()
             with suppress(*() if self.exact else (OSError,)), errors_naming(entry.name), self._open(parts) as folder:
-                self._describe(folder, entry)
+                self._set_metadata(folder, entry)
 
-    def _file(
+    def _write_file(
         self, archive: tarfile.TarFile, entry: tarfile.TarInfo, regions: Sequence[tar_sparse.Region], parts: list[str]
     ) -> None:
         with self._temporary_name(parts) as (folder, temporary):
@@ -149,11 +149,11 @@ class Unpacking:
                     self.byte_count += length
                 if entry.sparse is not None:
                     os.ftruncate(descriptor, entry.size)
-                self._describe(descriptor, entry)
+                self._set_metadata(descriptor, entry)
             finally:
                 os.close(descriptor)
 
-    def _special(self, entry: tarfile.TarInfo, parts: list[str]) -> None:
+    def _make_special_file(self, entry: tarfile.TarInfo, parts: list[str]) -> None:
         with self._temporary_name(parts) as (folder, temporary):
             if entry.issym():
                 os.symlink(entry.linkname, temporary, dir_fd=folder)
@@ -174,7 +174,7 @@ class Unpacking:
                     os.close(descriptor)
             os.utime(temporary, ns=_times(entry), dir_fd=folder, follow_symlinks=False)
 
-    def _describe(self, descriptor: int, entry: tarfile.TarInfo) -> None:
+    def _set_metadata(self, descriptor: int, entry: tarfile.TarInfo) -> None:
         """Sets a file's metadata. The owner comes first, because chown clears set-user-ID bits and capabilities."""
         if (owner := self.owner(entry.uid, entry.gid)) is not None:
             os.fchown(descriptor, *owner)
@@ -188,10 +188,10 @@ class Unpacking:
             try:
                 os.setxattr(created_file, name, value)
             except OSError as error:
-                needed = self.needs_attributes and tar_attributes.is_essential(name)
+                is_required = self.needs_attributes and tar_attributes.is_essential(name)
                 if tar_attributes.is_plain_mode(name, value):
                     continue
-                if needed or error.errno in (errno.ENOSPC, errno.EDQUOT):
+                if is_required or error.errno in (errno.ENOSPC, errno.EDQUOT):
                     raise OSError(error.errno, f"its attribute {name} cannot be set: {error.strerror}") from error
                 self._warn(f"the attribute {name} was skipped: {error.strerror}")
 
@@ -199,11 +199,11 @@ class Unpacking:
         if len(self.warnings) < SKIPPED_MAX and printable(warning) not in self.warnings:
             self.warnings.append(printable(warning))
 
-    def _hard_link(self, source: list[str], parts: list[str]) -> None:
+    def _make_hard_link(self, source: list[str], parts: list[str]) -> None:
         if not source:
             raise CopyRefused(f"the archive's entry {'/'.join(parts)} is a link to what is not in it")
-        with self._open(source[:-1]) as there, self._temporary_name(parts) as (folder, temporary):
-            os.link(source[-1], temporary, src_dir_fd=there, dst_dir_fd=folder, follow_symlinks=False)
+        with self._open(source[:-1]) as source_folder, self._temporary_name(parts) as (folder, temporary):
+            os.link(source[-1], temporary, src_dir_fd=source_folder, dst_dir_fd=folder, follow_symlinks=False)
 
     def _mode(self, entry: tarfile.TarInfo) -> int:
         return stat.S_IMODE(entry.mode) & (0o7777 if self.keep_special_bits else 0o1777)
@@ -216,11 +216,11 @@ class Unpacking:
         except FileNotFoundError:
             if not parts:
                 raise
-            with self._open(parts[:-1]) as above:
-                os.mkdir(parts[-1], 0o755, dir_fd=above)
+            with self._open(parts[:-1]) as parent_folder:
+                os.mkdir(parts[-1], 0o755, dir_fd=parent_folder)
                 owner = self.owner(0, 0)
                 if owner is not None:
-                    os.chown(parts[-1], *owner, dir_fd=above, follow_symlinks=False)
+                    os.chown(parts[-1], *owner, dir_fd=parent_folder, follow_symlinks=False)
             folder = self.open_folder(parts)
         try:
             yield folder
@@ -240,7 +240,7 @@ class Unpacking:
                     os.unlink(temporary, dir_fd=folder)
 
 
-class _WholeEntry(tarfile.TarInfo):
+class _StrictTarInfo(tarfile.TarInfo):
     """Raises an error for a damaged or missing header, which tarfile would treat as the end of the archive."""
 
     @classmethod
@@ -272,6 +272,7 @@ def _times(entry: tarfile.TarInfo) -> tuple[int, int]:
 
 @contextmanager
 def errors_naming(name: str) -> Iterator[None]:
+    """Adds an entry's name to the errors that the block raises."""
     try:
         yield
     except OSError as error:
@@ -287,6 +288,7 @@ def entries(archive: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
 
 
 def renamed(parts: list[str], first: str | None, name: str) -> list[str]:
+    """Returns an entry's path components with the prefix `first` replaced by `name`. Raises CopyRefused."""
     if first is None:
         return parts
     head = parts_of(first)

@@ -22,7 +22,7 @@ DEPTH_MAX = 200  # each level holds a descriptor
 HARD_LINKS_MAX = 1_000_000  # files whose other names have not been seen yet
 REGIONS_MAX = 250_000  # data regions in a sparse file
 WARNINGS_MAX = 20
-_SUBVOLUME_INODE = 256  # of the top folder of each btrfs subvolume
+_SUBVOLUME_INODE = 256  # the inode number of every btrfs subvolume's top folder
 _DEVICES = {stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 _KINDS = {
     stat.S_IFREG: tarfile.REGTYPE,
@@ -51,7 +51,8 @@ class Packing:
     left_out: Collection[int] = ()
     exact: bool = False
     warnings: list[str] = field(default_factory=list)
-    _links: dict[tuple[int, int], tuple[str, int]] = field(default_factory=dict)  # first name, names to come
+    # Maps (device, inode) to the file's first name in the archive, and the number of its names not seen yet.
+    _links: dict[tuple[int, int], tuple[str, int]] = field(default_factory=dict)
 
     def pack(self, descriptor: int, name: str) -> Generator[bytes, None, None]:
         """Streams an archive that holds the target of an O_PATH descriptor as `name`.
@@ -67,11 +68,11 @@ class Packing:
             finally:
                 os.close(descriptor)
 
-        started = chunks()
-        next(started)  # closing a generator that has not started runs none of its code
-        return started
+        generator = chunks()
+        next(generator)  # closing a generator that has not started runs none of its code
+        return generator
 
-    def _entry(self, descriptor: int, name: str, depth: int, above: int = 0) -> Iterator[bytes]:
+    def _entry(self, descriptor: int, name: str, depth: int, parent_device: int = 0) -> Iterator[bytes]:
         try:
             info = os.fstat(descriptor)
             if depth and stat.S_ISDIR(info.st_mode) and info.st_dev in self.left_out:
@@ -82,7 +83,12 @@ class Packing:
             if stat.S_ISREG(info.st_mode) and header.type == tarfile.REGTYPE:
                 yield from self._file(descriptor, header)
                 return
-            if depth and stat.S_ISDIR(info.st_mode) and info.st_ino == _SUBVOLUME_INODE and info.st_dev != above:
+            if (
+                depth
+                and stat.S_ISDIR(info.st_mode)
+                and info.st_ino == _SUBVOLUME_INODE
+                and info.st_dev != parent_device
+            ):
                 self._warn(f"{name} is a btrfs subvolume; the archive has it as a plain folder")
             yield packed_header(header)
             if stat.S_ISDIR(info.st_mode):
@@ -100,14 +106,15 @@ class Packing:
         header.mode = stat.S_IMODE(info.st_mode)
         header.mtime = max(info.st_mtime_ns // 1_000_000_000, 0)
         header.uid, header.gid = self.owner(info.st_uid, info.st_gid)
-        if kind != tarfile.DIRTYPE and (first := self._first_name(info, name)):
+        if kind != tarfile.DIRTYPE and (first_name := self._first_name(info, name)):
             header.type = tarfile.LNKTYPE
-            header.linkname = first
+            header.linkname = first_name
             return header
         if kind == tarfile.SYMTYPE:
             header.linkname = os.readlink("", dir_fd=descriptor)
         elif kind in _DEVICES.values():
-            header.devmajor, header.devminor = os.major(info.st_rdev), os.minor(info.st_rdev)
+            header.devmajor = os.major(info.st_rdev)
+            header.devminor = os.minor(info.st_rdev)
         if self.exact:
             records = tar_attributes.records_of(_attributes(descriptor))
             header.pax_headers = {"mtime": tar_attributes.time_text(info.st_mtime_ns), **records}
@@ -117,35 +124,37 @@ class Packing:
         """Returns the name under which a hard-linked file is already in the archive, or ""."""
         if info.st_nlink < 2:
             return ""
-        first, left = self._links.pop((info.st_dev, info.st_ino), ("", info.st_nlink))
-        if left > 1 and len(self._links) < HARD_LINKS_MAX:
-            self._links[info.st_dev, info.st_ino] = first or name, left - 1
-        elif left > 1 and self.exact:
+        first_name, unseen_count = self._links.pop((info.st_dev, info.st_ino), ("", info.st_nlink))
+        if unseen_count > 1 and len(self._links) < HARD_LINKS_MAX:
+            self._links[info.st_dev, info.st_ino] = first_name or name, unseen_count - 1
+        elif unseen_count > 1 and self.exact:
             raise CopyRefused(f"{name}: an archive cannot keep the hard links of more than {HARD_LINKS_MAX:,} files")
-        return first
+        return first_name
 
     def _file(self, descriptor: int, header: tarfile.TarInfo) -> Iterator[bytes]:
         """Yields the header and exactly as many bytes as it states, even if the file grows or shrinks meanwhile."""
-        opened = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
+        file_descriptor = os.open(
+            f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY
+        )
         try:
-            header.size = os.fstat(opened).st_size
-            regions = self._regions(opened, header) if self.exact else [(0, header.size)]
-            stored = sum(length for _, length in regions)
-            yield packed_header(header) if stored == header.size else tar_sparse.head(header, regions)
+            header.size = os.fstat(file_descriptor).st_size
+            regions = self._regions(file_descriptor, header) if self.exact else [(0, header.size)]
+            stored_bytes = sum(length for _, length in regions)
+            yield packed_header(header) if stored_bytes == header.size else tar_sparse.head(header, regions)
             for offset, length in regions:
                 end = offset + length
                 while offset < end:
                     count = min(end - offset, CHUNK_BYTES)
-                    data = os.pread(opened, count, offset) or bytes(count)
+                    data = os.pread(file_descriptor, count, offset) or bytes(count)
                     offset += len(data)
                     yield data
-            yield bytes(-stored % tarfile.BLOCKSIZE)
+            yield bytes(-stored_bytes % tarfile.BLOCKSIZE)
         finally:
-            os.close(opened)
+            os.close(file_descriptor)
 
     def _regions(self, file: int, header: tarfile.TarInfo) -> list[tar_sparse.Region]:
         """Returns the file's data regions, aligned to tar blocks."""
-        found: list[tar_sparse.Region] = []
+        regions: list[tar_sparse.Region] = []
         end = 0
         while end < header.size:
             try:
@@ -155,14 +164,14 @@ class Packing:
                 if error.errno == errno.ENXIO:  # only a hole follows
                     break
                 raise
-            if len(found) == REGIONS_MAX:
+            if len(regions) == REGIONS_MAX:
                 self._warn(f"{header.name} has more than {REGIONS_MAX:,} holes; the archive has zeros for the others")
                 end = header.size
             start = start - start % tarfile.BLOCKSIZE
             end = min(end + -end % tarfile.BLOCKSIZE, header.size)
             if start < end:
-                found.append((start, end - start))
-        return found
+                regions.append((start, end - start))
+        return regions
 
     def _warn(self, warning: str) -> None:
         if self.exact and len(self.warnings) < WARNINGS_MAX:
@@ -171,33 +180,35 @@ class Packing:
     def _folder(self, descriptor: int, name: str, depth: int, device: int) -> Iterator[bytes]:
         if depth >= DEPTH_MAX:
             raise CopyRefused(f"{name} is nested more than {DEPTH_MAX} folders deep")
-        opened = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        folder_descriptor = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            with os.scandir(opened) as entries:
+            with os.scandir(folder_descriptor) as entries:
                 for entry in entries:
                     try:
-                        below = os.open(entry.name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=opened)
+                        child_descriptor = os.open(
+                            entry.name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_descriptor
+                        )
                     except FileNotFoundError:
                         continue  # removed meanwhile
-                    yield from self._entry(below, f"{name}/{entry.name}", depth + 1, device)
+                    yield from self._entry(child_descriptor, f"{name}/{entry.name}", depth + 1, device)
         finally:
-            os.close(opened)
+            os.close(folder_descriptor)
 
 
 def in_chunks(entries: Iterator[bytes]) -> Generator[bytes, None, None]:
     """Yields the packed entries and the end-of-archive marker, in chunks of CHUNK_BYTES."""
-    waiting = bytearray()
+    buffer = bytearray()
     for piece in itertools.chain(entries, [bytes(2 * tarfile.BLOCKSIZE)]):
-        waiting += piece
-        while len(waiting) >= CHUNK_BYTES:
-            yield bytes(waiting[:CHUNK_BYTES])
-            del waiting[:CHUNK_BYTES]
-    yield bytes(waiting)
+        buffer += piece
+        while len(buffer) >= CHUNK_BYTES:
+            yield bytes(buffer[:CHUNK_BYTES])
+            del buffer[:CHUNK_BYTES]
+    yield bytes(buffer)
 
 
 def _attributes(descriptor: int) -> dict[str, bytes]:
     path = f"/proc/self/fd/{descriptor}"
-    found = {}
+    attributes = {}
     try:
         names = os.listxattr(path)
     except OSError as error:
@@ -206,11 +217,11 @@ def _attributes(descriptor: int) -> dict[str, bytes]:
         raise
     for name in names:
         try:
-            found[name] = os.getxattr(path, name)
+            attributes[name] = os.getxattr(path, name)
         except OSError as error:
             if error.errno != errno.ENODATA:  # removed meanwhile
                 raise
-    return found
+    return attributes
 
 
 def packed_header(header: tarfile.TarInfo) -> bytes:

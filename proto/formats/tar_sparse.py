@@ -19,9 +19,11 @@ def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
 
     Modifies `header`, which must have the file's name and size.
     """
-    ended = [*regions, (header.size, 0)]
-    listed = f"{len(ended)}\n{''.join(f'{offset} {length} ' for offset, length in ended)}".replace(" ", "\n").encode()
-    listed += bytes(-len(listed) % tarfile.BLOCKSIZE)
+    map_entries = [*regions, (header.size, 0)]
+    sparse_map = f"{len(map_entries)}\n{''.join(f'{offset} {length} ' for offset, length in map_entries)}".replace(
+        " ", "\n"
+    ).encode()
+    sparse_map += bytes(-len(sparse_map) % tarfile.BLOCKSIZE)
     folder, name = posixpath.split(header.name)
     header.pax_headers = {
         "path": posixpath.join(folder, "GNUSparseFile.0", name),  # for programs that do not know the format
@@ -35,12 +37,12 @@ def head(header: tarfile.TarInfo, regions: Sequence[Region]) -> bytes:
     header.size = 0
     packed = header.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
     # From 8 GiB on, tarfile would write the size as a pax record, which it then misreads for sparse files.
-    last = bytearray(packed[-tarfile.BLOCKSIZE :])
-    size = len(listed) + sum(length for _, length in regions)
-    last[_SIZE] = b"%011o\0" % size if size < 8**11 else b"\x80" + size.to_bytes(11, "big")
-    last[_CHECKSUM] = b" " * 8
-    last[_CHECKSUM] = b"%06o\0 " % sum(last)
-    return packed[: -tarfile.BLOCKSIZE] + last + listed
+    ustar_header = bytearray(packed[-tarfile.BLOCKSIZE :])
+    size = len(sparse_map) + sum(length for _, length in regions)
+    ustar_header[_SIZE] = b"%011o\0" % size if size < 8**11 else b"\x80" + size.to_bytes(11, "big")
+    ustar_header[_CHECKSUM] = b" " * 8
+    ustar_header[_CHECKSUM] = b"%06o\0 " % sum(ustar_header)
+    return packed[: -tarfile.BLOCKSIZE] + ustar_header + sparse_map
 
 
 def regions_of(entry: tarfile.TarInfo) -> list[Region]:
@@ -52,7 +54,7 @@ def regions_of(entry: tarfile.TarInfo) -> list[Region]:
         return [(0, entry.size)]
     entry.name = entry.pax_headers.get("GNU.sparse.name", entry.name)
     entry.size = int(entry.pax_headers.get("GNU.sparse.realsize", entry.size))
-    listed: Sequence[Region] = entry.sparse  # type: ignore[assignment]
-    if any(offset < 0 or length < 0 or offset + length > entry.size for offset, length in listed):
+    regions: Sequence[Region] = entry.sparse  # type: ignore[assignment]
+    if any(offset < 0 or length < 0 or offset + length > entry.size for offset, length in regions):
         raise ValueError("its list of holes is damaged")
-    return [region for region in listed if region[1]]
+    return [region for region in regions if region[1]]

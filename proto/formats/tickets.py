@@ -38,10 +38,12 @@ def encode(kind: str, ticket: Ticket) -> str:
 
 def decode(kind: str, text: str) -> Ticket:
     """Parses a ticket of the given kind. Raises ValueError, whose message never repeats the text."""
-    found, body = _split(text)
-    word = "token" if kind == REGION else kind
-    if found != kind:
-        raise ValueError(KIND_ADVICE.get(found, f"this is not a valid {word}: it must begin with 'fairway-{kind}-'"))
+    actual_kind, body = _split(text)
+    noun = "token" if kind == REGION else kind
+    if actual_kind != kind:
+        raise ValueError(
+            KIND_ADVICE.get(actual_kind, f"this is not a valid {noun}: it must begin with 'fairway-{kind}-'")
+        )
     try:
         raw = base64.b32decode(body + "=" * (-len(body) % 8), casefold=True)
         data = raw[:-_CHECKSUM_BYTES]
@@ -49,7 +51,7 @@ def decode(kind: str, text: str) -> Ticket:
             return Ticket.FromString(data)
     except (ValueError, DecodeError):
         pass
-    raise ValueError(f"the {word} is incomplete or mistyped; copy all of it again")
+    raise ValueError(f"the {noun} is incomplete or mistyped; copy all of it again")
 
 
 def kind_of(text: str) -> str:
@@ -69,7 +71,7 @@ def mask(value: bytes, secret_sha256: bytes, certificate_request_pem: bytes) -> 
     can use it only to get a certificate for the client's own key.
     """
     pad = hmac.digest(secret_sha256, certificate_request_pem, hashlib.sha256)
-    return bytes(one ^ other for one, other in zip(value, pad, strict=False))
+    return bytes(value_byte ^ pad_byte for value_byte, pad_byte in zip(value, pad, strict=False))
 
 
 def _split(text: str) -> tuple[str, str]:
@@ -77,8 +79,8 @@ def _split(text: str) -> tuple[str, str]:
 
     Mail and chat programs wrap and quote long lines, and people also copy the prompt, the command or a variable's name.
     """
-    bare = re.sub(r"[\s>\ufeff\u200b]", "", text[:TEXT_CHARACTERS_MAX])
-    match = re.search(r"fairway-([a-z]+)-([0-9A-Za-z]*)", bare)
+    compact_text = re.sub(r"[\s>\ufeff\u200b]", "", text[:TEXT_CHARACTERS_MAX])
+    match = re.search(r"fairway-([a-z]+)-([0-9A-Za-z]*)", compact_text)
     return (match[1], match[2]) if match else ("", "")
 
 

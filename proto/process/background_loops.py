@@ -26,14 +26,14 @@ _failing: dict[str, tuple[float, str]] = {}  # by name: the time of the first er
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
     """Calls `run` again after each error, until it returns or is cancelled."""
-    first_s = 0.0
+    first_error_s = 0.0
     backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
-    logged = ""
+    last_message = ""
 
-    async def forget() -> None:
-        nonlocal logged
+    async def forget_errors() -> None:
+        nonlocal last_message
         await trio.sleep(STEADY_S)
-        logged = ""
+        last_message = ""
         backoff.reset()
         _failing.pop(name, None)
 
@@ -41,20 +41,20 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
                 async with trio.open_nursery() as nursery:
-                    if logged:
-                        nursery.start_soon(forget)
+                    if last_message:
+                        nursery.start_soon(forget_errors)
                     await run()
                     nursery.cancel_scope.cancel()
                 return
             except* Exception as error:  # includes errors that are grouped with a cancellation
                 message = kind_and_place(error)
-                if logged:
-                    _failing[name] = first_s, message
+                if last_message:
+                    _failing[name] = first_error_s, message
                 else:
-                    first_s = trio.current_time()
-                if message != logged:
+                    first_error_s = trio.current_time()
+                if message != last_message:
                     logger.exception("%s: %s; starting it again", name, message)
-                logged = message
+                last_message = message
             await trio.sleep(backoff.next())
     finally:
         _failing.pop(name, None)
@@ -74,6 +74,6 @@ def innermost(error: BaseException) -> BaseException:
 
 def kind_and_place(error: BaseException) -> str:
     """Describes an unexpected error by its type and source line, because its text may hold secrets."""
-    first = innermost(error)
-    frame = traceback.extract_tb(first.__traceback__ or error.__traceback__)[-1]
-    return f"{type(first).__name__} in {Path(frame.filename).name}, line {frame.lineno}"
+    first_error = innermost(error)
+    frame = traceback.extract_tb(first_error.__traceback__ or error.__traceback__)[-1]
+    return f"{type(first_error).__name__} in {Path(frame.filename).name}, line {frame.lineno}"

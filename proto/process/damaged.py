@@ -21,8 +21,8 @@ def set_aside(path: Path) -> Path | None:
     """Quarantines a file or folder, and returns its new path, or None if it does not exist. Raises OSError."""
     if not os.path.lexists(path):
         return None
-    durable.rename(path, kept := place_for(path))
-    return kept
+    durable.rename(path, new_path := place_for(path))
+    return new_path
 
 
 def quarantined_in(folder: Path) -> list[Path]:

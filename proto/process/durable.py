@@ -45,10 +45,10 @@ def write(path: Path, data: bytes, mode: int = 0o600) -> None:
         file.write(data)
 
 
-def replace(fresh: Path, path: Path) -> None:
+def replace(source: Path, path: Path) -> None:
     """Syncs a finished file or folder, and renames it to `path`."""
-    sync_tree(fresh)
-    rename(fresh, path)
+    sync_tree(source)
+    rename(source, path)
 
 
 def rename(old: Path, new: Path) -> None:
@@ -80,21 +80,21 @@ def sync(path: Path) -> None:
 
 def sync_tree(top: Path) -> None:
     """Syncs a file, or a folder with everything in it. Links are not followed."""
-    found = [*itertools.islice(_files_and_folders(top), SINGLE_SYNCS_MAX + 1)]
-    if len(found) > SINGLE_SYNCS_MAX:
+    paths = [*itertools.islice(_files_and_folders(top), SINGLE_SYNCS_MAX + 1)]
+    if len(paths) > SINGLE_SYNCS_MAX:
         sync_file_system(top)
     else:
-        for path in found:
+        for path in paths:
             sync(path)
 
 
-def sync_file_system(within: Path) -> None:
-    """Syncs the whole file system that holds `within`. It works only on Linux."""
+def sync_file_system(path: Path) -> None:
+    """Syncs the whole file system that holds `path`. It works only on Linux."""
     import ctypes  # imported late, because it would slow the command line's start
 
-    with _open_descriptor(within) as descriptor:
+    with _open_descriptor(path) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(within))
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
         os.fsync(descriptor)  # without a journal, ext4 flushes the disk's cache only on fsync
 
 

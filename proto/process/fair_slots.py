@@ -16,37 +16,38 @@ class FairSlots:
     """
 
     def __init__(self, count: int) -> None:
-        self._free = count
-        self._held: Counter[str] = Counter()
+        self._free_count = count
+        self._used_slots: Counter[str] = Counter()
         self._waiting: dict[str, dict[trio.Event, None]] = {}
 
     @contextlib.asynccontextmanager
     async def taken(self, group: str) -> AsyncIterator[None]:
+        """Waits for a slot, and holds it during the block."""
         turn = trio.Event()
         self._waiting.setdefault(group, {})[turn] = None
-        self._hand_out()
+        self._assign_slots()
         try:
             await turn.wait()
             yield
         finally:
             if turn.is_set():
-                self._free += 1
-                self._held -= Counter([group])
+                self._free_count += 1
+                self._used_slots -= Counter([group])
             else:
-                self._leave(group, turn)
-            self._hand_out()
+                self._dequeue(group, turn)
+            self._assign_slots()
 
-    def _hand_out(self) -> None:
-        while self._free and self._waiting:
-            group = min(self._waiting, key=self._held.__getitem__)
+    def _assign_slots(self) -> None:
+        while self._free_count and self._waiting:
+            group = min(self._waiting, key=self._used_slots.__getitem__)
             turn = next(iter(self._waiting[group]))
             self._waiting[group] = self._waiting.pop(group)  # moves the group to the back
-            self._leave(group, turn)
-            self._free -= 1
-            self._held[group] += 1
+            self._dequeue(group, turn)
+            self._free_count -= 1
+            self._used_slots[group] += 1
             turn.set()
 
-    def _leave(self, group: str, turn: trio.Event) -> None:
+    def _dequeue(self, group: str, turn: trio.Event) -> None:
         del self._waiting[group][turn]
         if not self._waiting[group]:
             del self._waiting[group]

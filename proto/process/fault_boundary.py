@@ -28,17 +28,17 @@ RETRY_TIME_SHARE_MAX = 0.05
 
 
 class Rejected(Exception):
-    """A plan was refused for a reason that may be shown to the object's owner. The text holds no secret."""
+    """Reports that a plan was refused, for a reason that may be shown to the object's owner. It holds no secret."""
 
 
 class Inconclusive(Exception):
-    """An attempt failed for a reason that is no object's fault, such as a checker that does not start."""
+    """Reports a failure that is no object's fault, such as a checker that does not start."""
 
 
 def describe(error: Exception) -> str:
     """Describes an error. An unexpected one is given by its type and place, since its text may hold secrets."""
-    first = innermost(error)
-    return str(first)[:ERROR_CHARACTERS_MAX] if isinstance(first, Rejected) else kind_and_place(error)
+    first_error = innermost(error)
+    return str(first_error)[:ERROR_CHARACTERS_MAX] if isinstance(first_error, Rejected) else kind_and_place(error)
 
 
 class FaultBoundary:
@@ -51,12 +51,12 @@ class FaultBoundary:
     def plan(self, owner_id: str, plan: Callable[[], T], otherwise: Callable[[], T]) -> T:
         """Returns the result of `plan`. If that raises, records the fault and returns the result of `otherwise`."""
         try:
-            planned = plan()
+            result = plan()
         except Exception as error:
             self.record(owner_id, error)
             return otherwise()
         self.clear(owner_id)
-        return planned
+        return result
 
     def run(self, owner_id: str, step: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
         """Returns the result of `step`. If that raises, records the fault and returns None."""
@@ -107,30 +107,38 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
     A part that breaks the plan is replaced by the first of its `stand_ins` that works, or is left out. The caller plans
     as usual, and calls `search` only after a failure and for a retry.
 
-    The result depends only on the parts, so all hosts find the same one, also after a reboot."""
+    The result depends only on the parts, so all hosts find the same one, also after a reboot.
+    """
 
     def __init__(self, planner: str, stand_ins: Callable[[Input], Iterable[Input]]) -> None:
         super().__init__(planner)
         self._stand_ins = stand_ins
-        self._bad: dict[Part, tuple[Input, Input | None, Exception]] = {}  # with its stand-in and its error
+        self._failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}  # (input, stand-in, error)
 
     def usable(self, parts: Mapping[Part, Input]) -> dict[Part, Input]:
         """Replaces or drops the parts that have failed. One that has changed since gets another chance.
 
-        `parts` must include those of all objects in `faults` that still exist."""
-        self._take({part: bad for part, bad in self._bad.items() if parts.get(part) == bad[0]})
-        replaced = ((part, self._bad[part][1] if part in self._bad else value) for part, value in parts.items())
+        `parts` must include those of all objects in `faults` that still exist.
+        """
+        self._set_failed_parts(
+            {part: failed_part for part, failed_part in self._failed_parts.items() if parts.get(part) == failed_part[0]}
+        )
+        replaced = (
+            (part, self._failed_parts[part][1] if part in self._failed_parts else value)
+            for part, value in parts.items()
+        )
         return {part: value for part, value in replaced if value is not None}
 
     def search(self, parts: Mapping[Part, Input], attempt: Callable[[Mapping[Part, Input]], object]) -> bool:
         """Finds the parts that `attempt` fails with, and returns whether `usable` now has another result.
 
         It adds the parts in their order, by bisection, so a part must come after those that it depends on. An error
-        without any part, or an `Inconclusive` one, is raised and changes nothing."""
+        without any part, or an `Inconclusive` one, is raised and changes nothing.
+        """
         accepted: dict[Part, Input] = {}
-        found: dict[Part, tuple[Input, Input | None, Exception]] = {}
+        failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}
 
-        def failure(candidates: Mapping[Part, Input]) -> Exception | None:
+        def try_parts(candidates: Mapping[Part, Input]) -> Exception | None:
             try:
                 attempt({**accepted, **candidates})
             except Inconclusive:
@@ -140,32 +148,36 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
             accepted.update(candidates)
             return None
 
-        def add(run: Sequence[Part]) -> None:
-            if (error := failure({part: parts[part] for part in run})) is None:
+        def bisect(batch: Sequence[Part]) -> None:
+            if (error := try_parts({part: parts[part] for part in batch})) is None:
                 return
-            if len(run) > 1:
-                add(run[: len(run) // 2])
-                add(run[len(run) // 2 :])
+            if len(batch) > 1:
+                bisect(batch[: len(batch) // 2])
+                bisect(batch[len(batch) // 2 :])
                 return
-            working = (stand_in for stand_in in self._stand_ins(parts[run[0]]) if failure({run[0]: stand_in}) is None)
-            found[run[0]] = parts[run[0]], next(working, None), error
+            working_stand_ins = (
+                stand_in for stand_in in self._stand_ins(parts[batch[0]]) if try_parts({batch[0]: stand_in}) is None
+            )
+            failed_parts[batch[0]] = parts[batch[0]], next(working_stand_ins, None), error
 
-        if failure(parts) is not None:
+        if try_parts(parts) is not None:
             attempt({})
             # Known faults need no bisection.
-            for _, run in groupby(parts, lambda part: part if part in self._bad else None):
-                add(list(run))
-        before = self._bad
-        self._take(found)
-        return {part: bad[:2] for part, bad in before.items()} != {part: bad[:2] for part, bad in found.items()}
+            for _, batch in groupby(parts, lambda part: part if part in self._failed_parts else None):
+                bisect(list(batch))
+        previous_parts = self._failed_parts
+        self._set_failed_parts(failed_parts)
+        return {part: failed_part[:2] for part, failed_part in previous_parts.items()} != {
+            part: failed_part[:2] for part, failed_part in failed_parts.items()
+        }
 
-    def _take(self, bad: dict[Part, tuple[Input, Input | None, Exception]]) -> None:
-        """Stores the bad parts. Each object gets the fault of its first bad part."""
-        self._bad = bad
-        first = {part.owner_id: (part.name, error) for part, (_, _, error) in reversed(bad.items())}
-        for owner_id in self.faults.keys() - first.keys():
+    def _set_failed_parts(self, failed_parts: dict[Part, tuple[Input, Input | None, Exception]]) -> None:
+        """Stores the failed parts. Each object gets the fault of its first failed part."""
+        self._failed_parts = failed_parts
+        first_errors = {part.owner_id: (part.name, error) for part, (_, _, error) in reversed(failed_parts.items())}
+        for owner_id in self.faults.keys() - first_errors.keys():
             self.clear(owner_id)
-        for owner_id, (name, error) in first.items():
+        for owner_id, (name, error) in first_errors.items():
             self._record(owner_id, f"{name}: {describe(error)}" if name else describe(error), error)
 
 
@@ -183,6 +195,7 @@ class RetrySchedule:
         return due
 
     def passed(self, started_s: float, now_s: float, *, has_faults: bool) -> None:
+        """Schedules the next retry after a planning pass that began at `started_s`."""
         if not has_faults:
             self.due_s = math.inf
         elif self.due_s == math.inf:
@@ -192,11 +205,12 @@ class RetrySchedule:
 class RoundFaultBoundary(FaultBoundary):
     """Tracks faults for a planner that works in rounds, and may visit an object several times or not at all.
 
-    A fault lasts until a whole round has passed without it."""
+    A fault lasts until a whole round has passed without it.
+    """
 
     def __init__(self, planner: str) -> None:
         super().__init__(planner)
-        self._failed: set[str] = set()  # in this round
+        self._failed: set[str] = set()  # ids of the objects that have failed in this round
 
     def record(self, owner_id: str, error: Exception) -> None:
         if owner_id not in self._failed:

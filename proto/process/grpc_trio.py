@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Aborted(grpc.aio.AioRpcError, ConnectionAbortedError):
-    """This side closed the channel during a call. The caller sees an ordinary lost connection."""
+    """Reports that this side closed the channel during a call. The caller sees an ordinary lost connection."""
 
     def __init__(self, details: str) -> None:
         super().__init__(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
@@ -155,11 +155,11 @@ def patient(stream: Any) -> Any:
     If a write hits the end of the call before the status has arrived, grpc.aio (1.85, `_call.py`) invents one:
     "Internal error from Core". With this patch, the writer waits for the server's status instead.
     """
-    stream._cython_call = _AsTheServerSays(stream._cython_call)
+    stream._cython_call = _CallWithoutInternalError(stream._cython_call)
     return stream
 
 
-class _AsTheServerSays:
+class _CallWithoutInternalError:
     def __init__(self, inner: Any) -> None:
         self._inner = inner
 

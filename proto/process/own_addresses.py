@@ -35,5 +35,5 @@ def reaches_this_host(text: str) -> bool:
     request = _REQUEST.pack(_REQUEST.size + size, _RTM_GETROUTE, _NLM_F_REQUEST, family, 8 * size, 4 + size, _RTA_DST)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE) as kernel:
         kernel.send(request + packed)
-        kind, route = _ANSWER.unpack_from(kernel.recv(_ANSWER_BYTES_MAX))
-    return kind == _RTM_NEWROUTE and route in (_RTN_LOCAL, _RTN_BROADCAST, _RTN_ANYCAST, _RTN_MULTICAST)
+        message_type, route_type = _ANSWER.unpack_from(kernel.recv(_ANSWER_BYTES_MAX))
+    return message_type == _RTM_NEWROUTE and route_type in (_RTN_LOCAL, _RTN_BROADCAST, _RTN_ANYCAST, _RTN_MULTICAST)

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import trio
 
-_END_S_MAX = 30.0  # after SIGKILL
+_END_S_MAX = 30.0  # how long to wait for the exit after SIGKILL
 
 
-async def output_of(argv: Sequence[str], given: bytes, output_bytes_max: int) -> bytes:
-    """Returns the program's standard output for the input `given`. Cancellation kills its process group.
+async def output_of(argv: Sequence[str], input_data: bytes, output_bytes_max: int) -> bytes:
+    """Returns the program's standard output for `input_data`. Cancellation kills its process group.
 
     Raises OSError or ValueError. The latter's message is meant to follow the program's name, and quotes no output.
     """
@@ -33,7 +33,7 @@ async def output_of(argv: Sequence[str], given: bytes, output_bytes_max: int) ->
     try:
         async with process.stdio as pipes:
             with contextlib.suppress(trio.BrokenResourceError):  # the program need not read its input
-                await pipes.send_all(given)
+                await pipes.send_all(input_data)
             await pipes.send_eof()
             async for chunk in pipes:
                 output += chunk

@@ -34,10 +34,12 @@ class Sockets:
     async def listen(self, address: str, port: int) -> trio.SocketListener:
         """Listens on a TCP port. The address "::" means all addresses of both families. Raises OSError."""
         if address == "::" and socket.has_dualstack_ipv6():
-            both = socket.create_server((address, port), family=socket.AF_INET6, backlog=_BACKLOG, dualstack_ipv6=True)
-            return trio.SocketListener(trio.socket.from_stdlib_socket(both))
-        anywhere = None if address == "::" else address
-        return (await trio.open_tcp_listeners(port, host=anywhere, backlog=_BACKLOG))[0]
+            dual_stack_socket = socket.create_server(
+                (address, port), family=socket.AF_INET6, backlog=_BACKLOG, dualstack_ipv6=True
+            )
+            return trio.SocketListener(trio.socket.from_stdlib_socket(dual_stack_socket))
+        bind_address = None if address == "::" else address
+        return (await trio.open_tcp_listeners(port, host=bind_address, backlog=_BACKLOG))[0]
 
     async def answers(self, address: str, port: int, timeout_s: float) -> bool:
         """Returns whether the kernel at the IP address accepts or refuses a connection in time.
@@ -66,23 +68,23 @@ class Sockets:
 
         It sees them before the host's firewall does, and regardless of who has bound the port.
         """
-        ether_type, udp_at, protocol_at = _IPV6 if ipv6 else _IPV4
-        probe_at = udp_at + _UDP_HEADER_BYTES
+        ether_type, udp_offset, protocol_offset = _IPV6 if ipv6 else _IPV4
+        probe_offset = udp_offset + _UDP_HEADER_BYTES
         arrived = set[bytes]()
         tests = [
-            (LOAD_BYTE, protocol_at, socket.IPPROTO_UDP),
-            (LOAD_HALF_WORD, udp_at + 2, port),
-            (LOAD_HALF_WORD, udp_at + 4, _UDP_HEADER_BYTES + PROBE_BYTES),
+            (LOAD_BYTE, protocol_offset, socket.IPPROTO_UDP),
+            (LOAD_HALF_WORD, udp_offset + 2, port),
+            (LOAD_HALF_WORD, udp_offset + 4, _UDP_HEADER_BYTES + PROBE_BYTES),
         ]
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ether_type)) as tap:
-            accept_only(tap, tests, probe_at + PROBE_BYTES)
+            accept_only(tap, tests, probe_offset + PROBE_BYTES)
             with contextlib.suppress(BlockingIOError):
                 while tap.recv(1):  # discards packets from before the filter
                     pass
             with trio.move_on_after(timeout_s):
                 while arrived != probes:
                     await trio.lowlevel.wait_readable(tap)
-                    arrived |= {tap.recv(probe_at + PROBE_BYTES)[probe_at:]} & probes
+                    arrived |= {tap.recv(probe_offset + PROBE_BYTES)[probe_offset:]} & probes
         return arrived
 
     def is_own_address(self, address: str) -> bool:
@@ -94,17 +96,17 @@ class Sockets:
                 return False
         return True
 
-    def address_towards(self, place: str) -> str | None:
-        """Returns the source address of packets to the IP address `place`, without sending any.
+    def address_towards(self, destination: str) -> str | None:
+        """Returns the source address of packets to the IP address `destination`, without sending any.
 
         Returns None if there is no route from an address that other hosts can use. Prefers a permanent IPv6 address to
         a temporary one.
         """
-        with socket.socket(_family(place), socket.SOCK_DGRAM) as probe:
+        with socket.socket(_family(destination), socket.SOCK_DGRAM) as probe:
             try:
                 if probe.family == socket.AF_INET6:
                     probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
-                probe.connect((place, _DISCARD_PORT))  # for UDP, this only looks up the route (udp(7))
+                probe.connect((destination, _DISCARD_PORT))  # for UDP, this only looks up the route (udp(7))
             except OSError:
                 return None
             address = str(probe.getsockname()[0])

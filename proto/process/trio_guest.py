@@ -14,7 +14,7 @@ import outcome
 import sniffio
 import trio
 
-STEPS_AT_ONCE_MAX = 4  # of trio's scheduler, before asyncio has its turn
+STEPS_AT_ONCE_MAX = 4  # how many steps trio's scheduler may take before asyncio has its turn
 
 
 def schedule(tick: Callable[[], object]) -> None:

@@ -22,8 +22,8 @@ def usual_umask() -> Iterator[None]:
     """
     if _libc.unshare(_CLONE_FS):
         raise OSError(ctypes.get_errno(), "the thread cannot have a umask of its own")
-    before = os.umask(_USUAL)
+    previous_umask = os.umask(_USUAL)
     try:
         yield
     finally:
-        os.umask(before)
+        os.umask(previous_umask)

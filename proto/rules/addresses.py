@@ -50,12 +50,12 @@ def address_in(host: str) -> IpAddress | None:
     """
     text = _ascii(host).partition("%")[0]
     try:
-        found = ip_address(text) if ":" in text else IPv4Address(socket.inet_aton(text))
+        address = ip_address(text) if ":" in text else IPv4Address(socket.inet_aton(text))
     except (OSError, ValueError):
         return None
-    if isinstance(found, IPv6Address):
-        return IPv4Address(found.packed[-4:]) if found.ipv4_mapped is not None or found in _NAT64 else found
-    return found
+    if isinstance(address, IPv6Address):
+        return IPv4Address(address.packed[-4:]) if address.ipv4_mapped is not None or address in _NAT64 else address
+    return address
 
 
 def is_loopback(host: str) -> bool:
@@ -76,8 +76,8 @@ def is_metadata(host: str) -> bool:
 
 def is_on_internet(address: str) -> bool:
     """Returns whether packets to a host's address may cross a public network."""
-    local = is_in(address, (*PRIVATE_RANGES, _BENCHMARK_RANGE)) or is_loopback(address) or is_metadata(address)
-    return address_in(address) is not None and not local
+    is_local = is_in(address, (*PRIVATE_RANGES, _BENCHMARK_RANGE)) or is_loopback(address) or is_metadata(address)
+    return address_in(address) is not None and not is_local
 
 
 def host_port_text(host: str, port: int) -> str:

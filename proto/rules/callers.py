@@ -27,8 +27,8 @@ class Who(enum.Flag):
     """Names a caller's role in the cluster, as this host knows it now. A removed host has none."""
 
     ROOT = enum.auto()  # through the host's own Unix socket
-    ROOT_OF_WORKER = enum.auto()  # the same, on a host that has no say in the cluster
-    OPERATOR = enum.auto()  # by certificate, or passed on by a voter
+    ROOT_OF_WORKER = enum.auto()  # through the Unix socket of a worker
+    OPERATOR = enum.auto()  # a client with a certificate, or one whose call a voter has forwarded
     VOTER = enum.auto()  # a host whose role lets it vote: it holds the whole state anyway
     WORKER = enum.auto()
 
@@ -45,26 +45,26 @@ class Scope(enum.Enum):
 
     CLUSTER = "cluster"
     TENANT = "tenant"  # in the tenant of the call, or in the app that it is about
-    OWN = "own"  # nowhere: the answer covers what the caller has
+    OWN = "own"  # no scope: the reply covers only what the caller may access
 
 
 class ServedBy(enum.Enum):
     """Says which voter serves a method of Control."""
 
     LEADER = enum.auto()
-    CURRENT_VOTER = enum.auto()  # any that is up to date, so that a call about a running task outlasts the leader
-    ANY_VOTER = enum.auto()  # also when nobody leads
+    CURRENT_VOTER = enum.auto()  # any up-to-date voter, so that a call about a running task outlasts the leader
+    ANY_VOTER = enum.auto()  # any voter, even if there is no leader
 
 
 @dataclass(frozen=True)
 class Rule:
     callers: Who
-    mutates: bool = True  # False: a second call does no harm where the answer to the first was lost
+    mutates: bool = True  # False if the call is safe to repeat after a lost reply
     verb: Verb = Verb.ADMIN
     scope: Scope = Scope.CLUSTER
     served_by: ServedBy = ServedBy.LEADER
     level: int = 0  # the feature level that the cluster must have for it
-    feature: str = ""  # a plural that says what needs that level
+    feature: str = ""  # a plural noun for the feature that needs that level
 
 
 def _same_rule(callers: Who, names: str, *, mutates: bool = True) -> dict[str, Rule]:
@@ -166,7 +166,7 @@ METHODS: dict[str, dict[str, Rule]] = {
     "grpc.reflection.v1alpha.ServerReflection": _same_rule(LOCAL_ROOT | OPERATORS, "ServerReflectionInfo"),
 }
 
-# Methods of Control that wait until no host runs a build without them.
+# These methods of Control need a feature level: they are available only once every host supports them.
 for _level, _feature, _names in (
     (ACCESS_LEVEL, "accounts", "CreateAccount ChangeGrant RenewToken RevokeAccount"),
     (ACCESS_LEVEL, "identity providers", "SetProvider"),

@@ -38,7 +38,7 @@ LOG_AGE_S_MAX = 366 * 86_400
 LOG_LINES_PER_S_MAX = 10_000_000
 LOG_BYTES_PER_S_MIN = 1 << 10
 LOG_BYTES_PER_S_MAX = 10 << 30
-HOOKS_MAX = 16  # of one kind
+HOOKS_MAX = 16  # per kind of lifecycle hook
 INIT_TASKS_MAX = 16
 CPU_SHARES_MIN = 2
 CPU_SHARES_MAX = 262_144
@@ -59,9 +59,9 @@ _CORES = re.compile(r"[0-9]{1,5}(-[0-9]{1,5})?")
 _RUNTIME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _SHIM = re.compile(r"io\.containerd\.[a-z0-9-]{1,40}\.v[0-9]{1,3}")
 _SYSCTL = re.compile(r"[A-Za-z0-9_.*/:-]+")
-_NAMES_OF_HOST = {"kernel.hostname": "hostname", "kernel.domainname": "domainname"}
+_HOST_NAME_SYSCTLS = {"kernel.hostname": "hostname", "kernel.domainname": "domainname"}
 # Container runtimes read the annotations with these prefixes.
-_TAKEN_ANNOTATIONS = (
+_RESERVED_ANNOTATIONS = (
     "io.containerd.",
     "org.systemd.",
     "run.oci.",  # crun
@@ -95,8 +95,8 @@ _SECCOMP_KEYS = frozenset({"defaultAction", "defaultErrnoRet", "archMap", "archi
 
 
 def sysctl_problem(name: str) -> str:
-    if name in _NAMES_OF_HOST:
-        return f"say it by {_NAMES_OF_HOST[name]}"
+    if name in _HOST_NAME_SYSCTLS:
+        return f"say it by {_HOST_NAME_SYSCTLS[name]}"
     if not _SYSCTL.fullmatch(name) or ".." in name or "/" in name:
         return "it is not the name of a kernel setting such as net.core.somaxconn"
     if name in _IPC_SYSCTLS or name.startswith(("fs.mqueue.", "net.")):
@@ -136,8 +136,8 @@ def runtime_problem(name: str) -> str:
 def annotation_problem(name: str) -> str:
     if not _ANNOTATION.fullmatch(name):
         return "a name is printable ASCII without spaces, at most 253 characters"
-    taken = next((prefix for prefix in _TAKEN_ANNOTATIONS if name.startswith(prefix)), "")
-    return f"names that begin with {taken} are for the container runtime itself" if taken else ""
+    reserved_prefix = next((prefix for prefix in _RESERVED_ANNOTATIONS if name.startswith(prefix)), "")
+    return f"names that begin with {reserved_prefix} are for the container runtime itself" if reserved_prefix else ""
 
 
 def seccomp_problem(text: str) -> str:
@@ -208,8 +208,8 @@ def cores_problem(text: str) -> str:
 
 def cores_of(text: str) -> frozenset[int]:
     """Parses a valid list of cores."""
-    found: set[int] = set()
+    cores: set[int] = set()
     for part in filter(None, text.split(",")):
         first, _, last = part.partition("-")
-        found.update(range(int(first), int(last or first) + 1))
-    return frozenset(found)
+        cores.update(range(int(first), int(last or first) + 1))
+    return frozenset(cores)

@@ -20,7 +20,7 @@ class DestinationState(enum.Enum):
 
 
 class CopyRefused(Exception):
-    """The copy is not possible. The message says what is wrong and what to do."""
+    """Reports why a copy is not possible, and what to do."""
 
     def __init__(self, message: str) -> None:
         super().__init__(printable(message))

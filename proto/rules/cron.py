@@ -41,11 +41,11 @@ _FIELDS: tuple[tuple[str, int, int, dict[str, int]], ...] = (
 
 
 class CronError(ValueError):
-    """The schedule is invalid, or this host does not know the time zone. The message says why."""
+    """Reports an invalid schedule, or a time zone that this host does not know."""
 
 
 class UnknownZone(CronError):
-    """This host does not know the time zone."""
+    """Reports that this host does not know the time zone."""
 
 
 @dataclass(frozen=True)
@@ -64,31 +64,37 @@ class Cron:
     def next_after(self, unix_ms: int) -> int | None:
         """Returns the first run time after `unix_ms`, or None if there is none, as for 31 February."""
         day = datetime.fromtimestamp(unix_ms // 1000, self.zone).date() - timedelta(days=1)
-        last = day.replace(year=min(day.year + YEARS_MAX, 9990), day=1)
-        found: int | None = None
-        while day <= last:
-            if found is not None and found < _unix_ms(datetime(day.year, day.month, day.day, tzinfo=self.zone)):
-                return found  # no run on this or a later day can be earlier
-            first = self._first(day, unix_ms)
-            found = first if found is None or (first is not None and first < found) else found
+        last_day = day.replace(year=min(day.year + YEARS_MAX, 9990), day=1)
+        earliest_ms: int | None = None
+        while day <= last_day:
+            if earliest_ms is not None and earliest_ms < _unix_ms(
+                datetime(day.year, day.month, day.day, tzinfo=self.zone)
+            ):
+                return earliest_ms  # no run on this or a later day can be earlier
+            candidate_ms = self._first_run_on(day, unix_ms)
+            earliest_ms = (
+                candidate_ms
+                if earliest_ms is None or (candidate_ms is not None and candidate_ms < earliest_ms)
+                else earliest_ms
+            )
             day += timedelta(days=1)
-        return found
+        return earliest_ms
 
     def last_before(self, unix_ms: int, since_unix_ms: int) -> int | None:
         """Returns the last run time that is after `since_unix_ms` and not after `unix_ms`."""
         for step in (timedelta(hours=1), timedelta(days=1), timedelta(days=32), timedelta(days=367)):
             begin = unix_ms - int(step.total_seconds() * 1000)
-            if begin > since_unix_ms and (found := self._last_run(begin, unix_ms)) is not None:
-                return found
+            if begin > since_unix_ms and (run_ms := self._last_run(begin, unix_ms)) is not None:
+                return run_ms
         return self._last_run(since_unix_ms, unix_ms)
 
     def _last_run(self, since_unix_ms: int, unix_ms: int) -> int | None:
-        found = None
+        latest_ms = None
         moment = self.next_after(since_unix_ms)
         while moment is not None and moment <= unix_ms:
-            found = moment
+            latest_ms = moment
             moment = self.next_after(moment)
-        return found
+        return latest_ms
 
     def _matches(self, day: date) -> bool:
         if day.month not in self.months:
@@ -97,7 +103,7 @@ class Cron:
         by_week = day.isoweekday() % 7 in self.weekdays
         return by_month or by_week if self.either_day else by_month and by_week
 
-    def _first(self, day: date, after_ms: int) -> int | None:
+    def _first_run_on(self, day: date, after_ms: int) -> int | None:
         """Returns the day's first run time after `after_ms`."""
         if not self._matches(day):
             return None
@@ -154,7 +160,7 @@ def parse_zone(name: str) -> tzinfo:
 
 
 def _values(word: str, name: str, low: int, high: int, names: dict[str, int]) -> frozenset[int]:
-    found: set[int] = set()
+    values: set[int] = set()
     for part in word.split(","):
         extent, slash, step_text = part.partition("/")
         step = _number(step_text, name, 1, high, {}) if slash else 1
@@ -167,8 +173,8 @@ def _values(word: str, name: str, low: int, high: int, names: dict[str, int]) ->
             last = _number(last_text, name, low, high, names) if dash else high if slash else first
             if last < first:
                 raise CronError(f"{part!r} is no range for the {name}: it ends before it begins")
-        found.update(range(first, last + 1, step))
-    return frozenset(found)
+        values.update(range(first, last + 1, step))
+    return frozenset(values)
 
 
 def _number(text: str, name: str, low: int, high: int, names: dict[str, int]) -> int:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from proto.objects_pb2 import HEALTH_HEALTHY, ServiceSpec, Task
 
 TRIES_MAX = 3  # about two seconds, with the delays between them
-TRIES_WITH_OTHERS_MAX = 6  # about 15 seconds
+TRIES_WITH_OTHERS_MAX = 6  # for a task with dependencies; about 15 seconds
+# How long a new task must stay ready:
 ANSWERING_S = 1.0  # for a task whose ports answer
 RUNNING_S = 3.0  # for a task that is only known to be running
 FAILED_BEFORE_S = 5.0  # for a task that has failed before

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 
 from proto import devices_pb2
 
-REQUESTS_MAX = 16  # of one task
-DEVICES_MAX = 64  # of one task, all requests together
+REQUESTS_MAX = 16  # per task
+DEVICES_MAX = 64  # per task, over all its requests
 SHARED_ANNOTATION = "fairway.shared"  # on a CDI device or spec: "true", or the number of concurrent tasks
 
 # As the CDI library checks them: https://github.com/cncf-tags/container-device-interface, pkg/parser.
@@ -58,12 +58,12 @@ def request_problem(request: devices_pb2.DeviceRequest) -> str:
 
 def requests_problem(requests: Iterable[devices_pb2.DeviceRequest]) -> str:
     """Validates all requests of a task, and returns an error message or ""."""
-    found = list(requests)
-    if len(found) > REQUESTS_MAX:
-        return f"{len(found)} requests for devices; at most {REQUESTS_MAX} are possible"
-    if sum(max(request.count, len(request.names)) for request in found) > DEVICES_MAX:
+    request_list = list(requests)
+    if len(request_list) > REQUESTS_MAX:
+        return f"{len(request_list)} requests for devices; at most {REQUESTS_MAX} are possible"
+    if sum(max(request.count, len(request.names)) for request in request_list) > DEVICES_MAX:
         return f"more than {DEVICES_MAX} devices for one task"
-    return next((problem for request in found if (problem := request_problem(request))), "")
+    return next((problem for request in request_list if (problem := request_problem(request))), "")
 
 
 def format_device_request(request: devices_pb2.DeviceRequest) -> str:

@@ -11,9 +11,11 @@ ADVICE = (
 
 
 def fault_message(fault: PlannerFault) -> str:
-    where = f" on {', '.join(fault.hosts)}" if fault.hosts else ""
+    hosts_text = f" on {', '.join(fault.hosts)}" if fault.hosts else ""
     tenant = "" if fault.meta.tenant in ("", "default") else f" of tenant {fault.meta.tenant}"
-    return f"{fault.subject_kind} {fault.subject}{tenant} cannot be planned ({fault.planner}{where}): {fault.error}"
+    return (
+        f"{fault.subject_kind} {fault.subject}{tenant} cannot be planned ({fault.planner}{hosts_text}): {fault.error}"
+    )
 
 
 def fault_advice(fault: PlannerFault) -> str:

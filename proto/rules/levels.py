@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-WORKLOADS_LEVEL = 2  # kinds of services that a leader who knows none would run all the time; secrets and configs
-COMPOSE_LEVEL = 3  # files that travel with a deploy, further keys of Compose files
+WORKLOADS_LEVEL = 2  # new service kinds, which an older leader would run continuously; secrets and configs
+COMPOSE_LEVEL = 3  # project files that are uploaded with a deploy, more Compose keys
 STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
 DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
 ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key

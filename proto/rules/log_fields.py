@@ -14,7 +14,7 @@ class Filter:
 
     path: tuple[str, ...]
     value: str
-    wanted: bool
+    wanted: bool  # True for "=", False for "!="
 
 
 def parse_filter(text: str) -> Filter:
@@ -32,17 +32,17 @@ def object_of(text: bytes) -> dict[str, Any] | None:
     if not text.lstrip().startswith(b"{"):
         return None
     try:
-        found = json.loads(text)
+        record = json.loads(text)
     except (ValueError, RecursionError):  # includes invalid UTF-8
         return None
-    return found if isinstance(found, dict) else None
+    return record if isinstance(record, dict) else None
 
 
-def field(found: dict[str, Any], path: Sequence[str]) -> object:
+def field(record: dict[str, Any], path: Sequence[str]) -> object:
     """Returns the value at a path, or None. "a.b" means the field "a.b", or else the field "b" inside "a"."""
-    if ".".join(path) in found:
-        return found[".".join(path)]
-    value: object = found
+    if ".".join(path) in record:
+        return record[".".join(path)]
+    value: object = record
     for name in path:
         value = value.get(name) if isinstance(value, dict) else None
     return value
@@ -55,6 +55,6 @@ def text_of(value: object) -> str:
     return value if isinstance(value, str) else json.dumps(value)
 
 
-def matches(found: dict[str, Any] | None, filters: Sequence[Filter]) -> bool:
+def matches(record: dict[str, Any] | None, filters: Sequence[Filter]) -> bool:
     """Returns whether a line passes all filters. A line that is not a JSON object has no fields."""
-    return all((text_of(field(found or {}, rule.path)) == rule.value) == rule.wanted for rule in filters)
+    return all((text_of(field(record or {}, rule.path)) == rule.value) == rule.wanted for rule in filters)

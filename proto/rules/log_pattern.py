@@ -53,12 +53,12 @@ class LogPattern:
 
     def spans(self, text: bytes) -> list[int] | None:
         """Returns the start and end offsets in `text` of the first non-empty matches, or None if nothing matches."""
-        shown = visible(text)
-        found = [match.span() for match in itertools.islice(self._regex.finditer(shown), MATCHES_MAX)]
-        if not found:
+        visible_text = visible(text)
+        match_spans = [match.span() for match in itertools.islice(self._regex.finditer(visible_text), MATCHES_MAX)]
+        if not match_spans:
             return None
-        offsets = [offset for span in found if span[0] < span[1] for offset in span]
-        return offsets if len(shown) == len(text) else _with_hidden(text, offsets)
+        offsets = [offset for span in match_spans if span[0] < span[1] for offset in span]
+        return offsets if len(visible_text) == len(text) else _with_hidden(text, offsets)
 
 
 def compile_regex(source: str, ignore_case: bool) -> Any:
@@ -98,13 +98,13 @@ def as_utf8(text: bytes) -> bytes:
 
 def _with_hidden(text: bytes, offsets: list[int]) -> list[int]:
     """Maps alternating start and end offsets in the visible text to offsets in `text`."""
-    hidden = _HIDDEN.finditer(text)
-    moved = []
+    hidden_matches = _HIDDEN.finditer(text)
+    mapped_offsets = []
     shift = 0
-    ahead = next(hidden, None)
+    next_hidden = next(hidden_matches, None)
     for index, offset in enumerate(offsets):
-        while ahead is not None and ahead.start() + index % 2 <= offset + shift:
-            shift += ahead.end() - ahead.start()
-            ahead = next(hidden, None)
-        moved.append(offset + shift)
-    return moved
+        while next_hidden is not None and next_hidden.start() + index % 2 <= offset + shift:
+            shift += next_hidden.end() - next_hidden.start()
+            next_hidden = next(hidden_matches, None)
+        mapped_offsets.append(offset + shift)
+    return mapped_offsets

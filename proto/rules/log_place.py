@@ -24,7 +24,7 @@ class LogPlace:
         self._oldest_ns: dict[bool, int] = {}  # by stream
         self._newest: dict[bool, tuple[int, int]] = {}  # by stream: the newest timestamp and its line count
         self._seen: dict[bool, tuple[int, int]] = {}  # the same, as of the last reconnection
-        self._again: Counter[bool] = Counter()  # repeated lines with that timestamp
+        self._repeated_counts: Counter[bool] = Counter()  # by stream: lines read again with that timestamp
 
     def begin_again(self) -> int | None:
         """Returns the Unix time in milliseconds from which to read the log again, or None if nothing was read."""
@@ -32,7 +32,7 @@ class LogPlace:
             stream: (newest_ns, LINES_MAX if self._of_tail and newest_ns == self._oldest_ns[stream] else lines)
             for stream, (newest_ns, lines) in self._newest.items()
         }
-        self._again.clear()
+        self._repeated_counts.clear()
         if not self._newest:
             return None
         stamps_ms = [unix_ns // 1_000_000 for unix_ns, _ in self._newest.values()]
@@ -45,8 +45,8 @@ class LogPlace:
         if line.unix_ns < seen_ns:
             return False
         if line.unix_ns == seen_ns:
-            self._again[stream] += 1
-            if self._again[stream] <= seen_lines:
+            self._repeated_counts[stream] += 1
+            if self._repeated_counts[stream] <= seen_lines:
                 return False
         self._oldest_ns.setdefault(stream, line.unix_ns)
         newest_ns, lines = self._newest.get(stream, (-1, 0))

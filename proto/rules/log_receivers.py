@@ -21,6 +21,7 @@ DRIVERS = {
     "fluentd": _Logging.DRIVER_FLUENTD,
     "otlp": _Logging.DRIVER_OTLP,
 }
+# The index is the facility's number (RFC 5424, section 6.2.1).
 FACILITIES = [
     "kern",
     "user",
@@ -46,7 +47,7 @@ FACILITIES = [
     "local5",
     "local6",
     "local7",
-]  # by number, RFC 5424 section 6.2.1
+]
 OPTIONS: Mapping[str, frozenset[str]] = {
     "journald": frozenset({"tag"}),
     "syslog": frozenset(
@@ -68,7 +69,7 @@ ALL_OPTIONS = frozenset().union(*OPTIONS.values())
 OPTION_BYTES_MAX = 4096
 JOURNAL_SOCKET = "/run/systemd/journal/socket"
 _PORTS = {"syslog": {"tcp": 514, "udp": 514, "tcp+tls": 6514}, "fluentd": {"tcp": 24224}}
-_KEYS = {"syslog": "syslog-address", "fluentd": "fluentd-address", "otlp": "otlp-endpoint"}
+_ADDRESS_OPTIONS = {"syslog": "syslog-address", "fluentd": "fluentd-address", "otlp": "otlp-endpoint"}
 _DEFAULT_ADDRESSES = {"syslog": "unix:///dev/log", "fluentd": "tcp://127.0.0.1:24224", "otlp": "http://127.0.0.1:4318"}
 _TEMPLATE = re.compile(r"\{\{\s*\.([A-Za-z]+)\s*\}\}")
 TAG_FIELDS = frozenset({"Name", "ID", "FullID", "ImageName", "Tenant", "App", "Service", "DaemonName"})
@@ -97,14 +98,16 @@ def address_of(driver: str, options: Mapping[str, str]) -> Address:
     """Returns the address that the driver sends to. Raises ValueError."""
     if driver == "journald":
         return Address("unix", JOURNAL_SOCKET)
-    text = options.get(_KEYS[driver], "") or _DEFAULT_ADDRESSES[driver]
+    text = options.get(_ADDRESS_OPTIONS[driver], "") or _DEFAULT_ADDRESSES[driver]
     if driver == "fluentd" and "://" not in text:
         text = f"tcp://{text}"
     schemes = {"syslog": ("unix", "unixgram", "udp", "tcp", "tcp+tls"), "fluentd": ("tcp", "unix")}
-    known = schemes.get(driver, ("http", "https"))
+    allowed_schemes = schemes.get(driver, ("http", "https"))
     parts = urlsplit(text)
-    if parts.scheme not in known:
-        raise ValueError(f"{text!r} does not begin with one of {', '.join(f'{scheme}://' for scheme in known)}")
+    if parts.scheme not in allowed_schemes:
+        raise ValueError(
+            f"{text!r} does not begin with one of {', '.join(f'{scheme}://' for scheme in allowed_schemes)}"
+        )
     if parts.scheme.startswith("unix"):
         if not parts.path.startswith("/"):
             raise ValueError(f"{text!r} has no path of a socket")
@@ -139,22 +142,22 @@ def host_resources(logging: _Logging) -> list[str]:
     if address is None:
         return []
     if address.scheme == "unix":
-        own = address.path not in (JOURNAL_SOCKET, "/dev/log")
+        is_host_resource = address.path not in (JOURNAL_SOCKET, "/dev/log")
     else:
-        own = is_loopback(address.host) or is_metadata(address.host)
+        is_host_resource = is_loopback(address.host) or is_metadata(address.host)
     files = [posixpath.normpath(options[name]) for name in sorted(options) if name.endswith(("-cert", "-key"))]
-    return [str(address), *files] if own else files
+    return [str(address), *files] if is_host_resource else files
 
 
 def headers_of(options: Mapping[str, str]) -> dict[str, str]:
     """Parses otlp-headers, which has the form "a=b,c=d". Raises ValueError."""
-    found = {}
+    headers = {}
     for entry in filter(None, options.get("otlp-headers", "").split(",")):
         name, equals, value = entry.partition("=")
         if not equals or not re.fullmatch(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", name.strip()) or not value.isprintable():
             raise ValueError(f"{entry!r} is not NAME=VALUE")
-        found[name.strip()] = value.strip()
-    return found
+        headers[name.strip()] = value.strip()
+    return headers
 
 
 def option_problem(driver: str, name: str, value: str) -> str:
@@ -164,7 +167,7 @@ def option_problem(driver: str, name: str, value: str) -> str:
     if len(value.encode()) > OPTION_BYTES_MAX:
         return f"is longer than {OPTION_BYTES_MAX} bytes"
     try:
-        if name == _KEYS.get(driver):
+        if name == _ADDRESS_OPTIONS.get(driver):
             address_of(driver, {name: value})
         elif name == "otlp-headers":
             headers_of({name: value})

@@ -21,10 +21,12 @@ class Search:
     invert: bool = False
 
     def has_fields(self, text: bytes) -> bool:
+        """Returns whether a line passes the field filters."""
         return not self.filters or log_fields.matches(log_fields.object_of(text), self.filters)
 
 
 def is_asked(search: LogSearch) -> bool:
+    """Returns whether any search option is set."""
     return search != LogSearch()
 
 

@@ -50,23 +50,23 @@ def zone_of(node: objects.Node) -> str:
     return node.meta.labels.get(ZONE_LABEL, "")
 
 
-def path_between(here: objects.Node, there: objects.Node, stretched: bool) -> Path:
-    if not stretched or zone_of(here) == zone_of(there):
+def path_between(source: objects.Node, target: objects.Node, stretched: bool) -> Path:
+    if not stretched or zone_of(source) == zone_of(target):
         return Path.DIRECT
-    if there.public_address:
+    if target.public_address:
         return Path.PUBLIC
-    return Path.DIALLED_IN if here.public_address else Path.RELAYED
+    return Path.DIALLED_IN if source.public_address else Path.RELAYED
 
 
-def address_from(here: objects.Node | None, there: objects.Node, stretched: bool) -> str:
-    """Returns the address at which `here` reaches `there`.
+def address_from(source: objects.Node | None, target: objects.Node, stretched: bool) -> str:
+    """Returns the address at which `source` reaches `target`.
 
-    If `here` is None, returns the address for clients outside the cluster, or "" if there is none.
+    If `source` is None, returns the address for clients outside the cluster, or "" if there is none.
     """
-    if here is None:
-        own = there.address if not stretched or is_on_internet(there.address) else ""
-        return (there.public_address if stretched else "") or own
-    return there.address if path_between(here, there, stretched) is Path.DIRECT else site_address(there)
+    if source is None:
+        usable_address = target.address if not stretched or is_on_internet(target.address) else ""
+        return (target.public_address if stretched else "") or usable_address
+    return target.address if path_between(source, target, stretched) is Path.DIRECT else site_address(target)
 
 
 def site_address(node: objects.Node) -> str:
@@ -97,12 +97,12 @@ def public_place(node: objects.Node) -> str:
 
 def read_public_place(text: str) -> tuple[str, int]:
     """Parses "ADDRESS", "ADDRESS:PORT" or "[IPV6]:PORT" into an IP address and a port or 0. Raises ValueError."""
-    found = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", text)
-    if found is None:
+    match = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", text)
+    if match is None:
         return str(parse_address(text)), 0
-    if not 0 < int(found[3]) < 65_536:
-        raise ValueError(f"{found[3]} is not a port")
-    return str(parse_address(found[1] or found[2])), int(found[3])
+    if not 0 < int(match[3]) < 65_536:
+        raise ValueError(f"{match[3]} is not a port")
+    return str(parse_address(match[1] or match[2])), int(match[3])
 
 
 @cache  # one for each ordinal

@@ -10,14 +10,15 @@ METRICS_PATH = "/metrics"
 HOSTS_PATH = "/discovery/hosts"
 SERVICES_PATH = "/discovery/services"
 CLUSTER_LABEL = "fairway_cluster"
-# The families that only the leader serves.
+# The metric families that only the leader serves.
 CLUSTER_WIDE = "fairway_(cluster_.+|service_tasks_.+|alerts_.+)"
 
 
 def query_parameters(path: str) -> tuple[dict[str, str], list[str]]:
     """Splits the query of a path into what service discovery can pass on, and the names of what it cannot.
 
-    A parameter becomes a label, so it has one value. One invalid name makes Prometheus 2 refuse the whole list."""
+    A parameter becomes a label, so it has one value. One invalid name makes Prometheus 2 refuse the whole list.
+    """
     passed = dict[str, str]()
     dropped = dict[str, None]()
     for name, value in parse_qsl(path.partition("?")[2]):

@@ -36,8 +36,11 @@ def full_listings(replies: Iterable[ListTasksReply]) -> Iterator[ListTasksReply]
 def _apply_changes(before: ListTasksReply, changes: ListTasksReply) -> ListTasksReply:
     lists: dict[str, list[Any]] = {}
     for name in _LISTS:
-        gone = {*changes.removed_ids, *(item.meta.id for item in getattr(changes, name))}
-        lists[name] = [*(item for item in getattr(before, name) if item.meta.id not in gone), *getattr(changes, name)]
+        outdated_ids = {*changes.removed_ids, *(item.meta.id for item in getattr(changes, name))}
+        lists[name] = [
+            *(item for item in getattr(before, name) if item.meta.id not in outdated_ids),
+            *getattr(changes, name),
+        ]
     return ListTasksReply(
         tasks=sorted(lists["tasks"], key=task_order),
         services=lists["services"],
