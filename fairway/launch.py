@@ -12,7 +12,7 @@ import os
 import sys
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))  # noqa: PTH100, PTH120 pathlib would slow every command down
-YOUNG_OBJECTS_MAX = 100_000  # between two collections; with Python's 700 they take a tenth of the time of imports
+YOUNG_OBJECTS_MAX = 100_000  # the GC threshold; with Python's 700, collections take a tenth of import time
 
 
 def fairway() -> int:

@@ -67,9 +67,9 @@ def publish(folder: Path, package: Path, signing: Signer) -> None:
         entry = f"{control}\nFilename: pool/{path.name}\nSize: {path.stat().st_size}\nSHA256: {digest(path)}\n"
         entries.setdefault(email.message_from_string(control)["Architecture"], []).append(entry)
     shutil.rmtree(suite, ignore_errors=True)
-    for architecture, listed in entries.items():
+    for architecture, package_entries in entries.items():
         index = suite / COMPONENT / f"binary-{architecture}"
-        text = "\n".join(listed).encode()
+        text = "\n".join(package_entries).encode()
         index.mkdir(parents=True)
         (index / "Packages").write_bytes(text)
         (index / "Packages.gz").write_bytes(gzip.compress(text, mtime=0))

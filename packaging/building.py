@@ -22,9 +22,10 @@ def report_step(step: str) -> None:
 
 
 def settings() -> configparser.ConfigParser:
-    found = configparser.ConfigParser()
-    found.read(SOURCE / "setup.cfg")
-    return found
+    """Returns the contents of setup.cfg."""
+    parser = configparser.ConfigParser()
+    parser.read(SOURCE / "setup.cfg")
+    return parser
 
 
 def wheel_of(project: Path, folder: Path) -> Path:
@@ -37,8 +38,8 @@ def build_full_wheel(work: Path) -> Path:
     """Builds the full wheel from a copy of the source, because setuptools writes into the tree that it builds."""
     report_step("building the wheel of Fairway")
     hidden = (".git", ".mypy_cache", ".[!dgm]*")  # keeps .dockerignore, .gitattributes, .gitignore and .meta.yml
-    left_out = shutil.ignore_patterns(*hidden, "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
-    shutil.copytree(SOURCE, work / "source", ignore=left_out)
+    ignore = shutil.ignore_patterns(*hidden, "tests", "build", "dist", "*.egg-info", "__pycache__", "node_modules")
+    shutil.copytree(SOURCE, work / "source", ignore=ignore)
     return wheel_of(work / "source", work / "wheel")
 
 

@@ -34,18 +34,18 @@ def main() -> None:
         sys.exit(f"./run package --client: {error}")
 
 
-def build_wheel(work: Path, whole: Path) -> Path:
+def build_wheel(work: Path, full_wheel: Path) -> Path:
     """Builds the client's wheel.
 
     The launcher's package holds the other folders, as in the full wheel, and the full wheel itself for `init` and
     `upgrade`.
     """
     report_step("building the wheel of the client")
-    left_out = shutil.ignore_patterns(*LEFT_OUT)
-    shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=left_out)
+    ignore = shutil.ignore_patterns(*LEFT_OUT)
+    shutil.copytree(SOURCE / "fairway", work / PACKAGE, ignore=ignore)
     for folder in FOLDERS:
-        shutil.copytree(SOURCE / folder, work / PACKAGE / folder, ignore=left_out)
-    shutil.copy(whole, work / PACKAGE)
+        shutil.copytree(SOURCE / folder, work / PACKAGE / folder, ignore=ignore)
+    shutil.copy(full_wheel, work / PACKAGE)
     for name in ("README.md", "LICENSE", "pyproject.toml"):
         shutil.copy(SOURCE / name, work)
     with (work / "setup.cfg").open("w") as file:
@@ -54,29 +54,31 @@ def build_wheel(work: Path, whole: Path) -> Path:
 
 
 def _settings() -> configparser.ConfigParser:
-    whole = settings()
-    own = configparser.ConfigParser()
-    required = whole["options"]["install_requires"].splitlines()
-    re2 = next(line for line in required if _name(line) == RE2)
-    own["metadata"] = {
-        **whole["metadata"],
+    full_settings = settings()
+    client_settings = configparser.ConfigParser()
+    required = full_settings["options"]["install_requires"].splitlines()
+    re2 = next(line for line in required if _requirement_name(line) == RE2)
+    client_settings["metadata"] = {
+        **full_settings["metadata"],
         "name": PACKAGE.replace("_", "-"),
         "description": "The command line of Fairway, a container orchestrator",
-        "classifiers": whole["metadata"]["classifiers"].replace("POSIX :: Linux", "OS Independent"),
+        "classifiers": full_settings["metadata"]["classifiers"].replace("POSIX :: Linux", "OS Independent"),
     }
-    by_system = [f'{re2} and sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
-    own["options"] = {
-        "python_requires": whole["options"]["python_requires"],
+    platform_requirements = [f'{re2} and sys_platform != "linux"', 'tzdata; sys_platform != "darwin"']
+    client_settings["options"] = {
+        "python_requires": full_settings["options"]["python_requires"],
         "packages": PACKAGE,
-        "install_requires": "\n".join(["", *(line for line in required if _name(line) in LIBRARIES), *by_system]),
+        "install_requires": "\n".join(
+            ["", *(line for line in required if _requirement_name(line) in LIBRARIES), *platform_requirements]
+        ),
     }
-    own["options.extras_require"] = {"re2": re2.partition(";")[0]}
-    own["options.package_data"] = {PACKAGE: "**"}
-    own["options.entry_points"] = {"console_scripts": f"\nfairway = {PACKAGE}.launch:fairway"}
-    return own
+    client_settings["options.extras_require"] = {"re2": re2.partition(";")[0]}
+    client_settings["options.package_data"] = {PACKAGE: "**"}
+    client_settings["options.entry_points"] = {"console_scripts": f"\nfairway = {PACKAGE}.launch:fairway"}
+    return client_settings
 
 
-def _name(requirement: str) -> str:
+def _requirement_name(requirement: str) -> str:
     return re.split(r"[\s<>=;]", requirement)[0]
 
 

@@ -38,17 +38,17 @@ def main() -> None:
 
 def build(work: Path, wheel: Path, output: Path) -> Path:
     """Builds the package into `output`. Raises ValueError, and writes nothing there, if hosts would refuse it."""
-    plain = build_package(work, wheel, Wheels())
-    report_step(f"compressing {plain.name}")
+    uncompressed = build_package(work, wheel, Wheels())
+    report_step(f"compressing {uncompressed.name}")
     package = work / "compressed.deb"
-    compress(plain, package)
+    compress(uncompressed, package)
     size_bytes = package.stat().st_size
     if size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
         raise ValueError(
-            f"{plain.name} has {size_bytes:,} bytes, but hosts up to 0.13.1 refuse an upgrade of more than "
+            f"{uncompressed.name} has {size_bytes:,} bytes, but hosts up to 0.13.1 refuse an upgrade of more than "
             f"{OLDER_HOST_PACKAGE_BYTES_MAX:,}; leave files out of the package, or raise the level in deb_archive.py"
         )
-    return Path(shutil.move(package, output / plain.name))
+    return Path(shutil.move(package, output / uncompressed.name))
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

@@ -20,13 +20,13 @@ _NAME = slice(0, 16)
 _SIZE = slice(48, 58)
 
 
-def compress(plain: Path, package: Path) -> None:
-    """Writes `package` from `plain`, which `dpkg-deb -Znone` has built."""
+def compress(uncompressed: Path, package: Path) -> None:
+    """Writes `package` from `uncompressed`, which `dpkg-deb -Znone` has built."""
     parameters = zstandard.ZstdCompressionParameters.from_level(
         LEVEL, window_log=WINDOW_LOG2, enable_ldm=True, write_checksum=True
     )
     compressor = zstandard.ZstdCompressor(compression_params=parameters)
-    with plain.open("rb") as source, package.open("wb") as target:
+    with uncompressed.open("rb") as source, package.open("wb") as target:
         target.write(source.read(_MAGIC_BYTES))
         while not (header := bytearray(source.read(_HEADER_BYTES))).startswith(b"data.tar"):
             size_bytes = int(header[_SIZE])

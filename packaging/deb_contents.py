@@ -55,10 +55,10 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
         _write(root / BUILT_ON_HOST.lstrip("/"), "This host built its package from a wheel.\n")
     else:
         shutil.copy(SOURCE / "CHANGELOG.md", docs / "changelog.md")
-    for source, place in COPIED.items():
-        _write(root / place, (PACKAGING / source).read_text())
-    for shell, place in COMPLETIONS.items():
-        _write(root / place, run(build / "bin/python", "-IB", build / "bin/fairway", "completion", shell))
+    for source, destination in COPIED.items():
+        _write(root / destination, (PACKAGING / source).read_text())
+    for shell, destination in COMPLETIONS.items():
+        _write(root / destination, run(build / "bin/python", "-IB", build / "bin/fairway", "completion", shell))
     _add_control(root, version, identify(wheel).digest, architecture, wheels.minors)
     run("chmod", "-R", "u=rwX,go=rX,a-s", root)
     package = work / f"fairway_{version}_{architecture}.deb"
@@ -68,22 +68,22 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
     return package
 
 
-def _add_libraries(build: Path, own: Path, locked: Wheels) -> None:
-    wheels = {minor: locked.of(minor) | {own.name: own} for minor in locked.minors}
+def _add_libraries(build: Path, fairway_wheel: Path, locked: Wheels) -> None:
+    wheels = {minor: locked.of(minor) | {fairway_wheel.name: fairway_wheel} for minor in locked.minors}
     report_step("unpacking the libraries")
-    shared = set.intersection(*(set(names) for names in wheels.values()))
-    for name in sorted(shared):
+    shared_names = set.intersection(*(set(names) for names in wheels.values()))
+    for name in sorted(shared_names):
         _unzip(wheels[locked.minors[0]][name], build / "lib/shared")
-    for minor, named in wheels.items():
+    for minor, wheels_by_name in wheels.items():
         packages = build / f"lib/python3.{minor}/site-packages"
         _write(packages / "shared.pth", "../../shared\n")
-        for name in sorted(named.keys() - shared):
-            _unzip(named[name], packages)
-    first: dict[str, Path] = {}
+        for name in sorted(wheels_by_name.keys() - shared_names):
+            _unzip(wheels_by_name[name], packages)
+    path_by_digest: dict[str, Path] = {}
     for path in _files(build):  # most files of a library are the same for each Python
-        if (same := first.setdefault(digest(path, "sha256"), path)) != path:
+        if (original := path_by_digest.setdefault(digest(path, "sha256"), path)) != path:
             path.unlink()
-            path.hardlink_to(same)
+            path.hardlink_to(original)
 
 
 def _unzip(wheel: Path, folder: Path) -> None:
@@ -91,19 +91,19 @@ def _unzip(wheel: Path, folder: Path) -> None:
         for name in archive.namelist():
             if "/tests/" not in name:
                 path = Path(archive.extract(name, folder))
-                if not path.suffix and archive.getinfo(name).external_attr >> 16 & 0o100:  # a program, as Envoy
+                if not path.suffix and archive.getinfo(name).external_attr >> 16 & 0o100:  # a program, such as Envoy
                     path.chmod(0o755)
 
 
 def _add_programs(root: Path, build: Path, version: str) -> None:
-    """Adds the programs. They name the folder that a host copies the build to, which is named by its content."""
+    """Adds the launchers. They refer to the folder that a host copies the build to, which is named by content."""
     name = f"{version}-{hashlib.sha256(_listing(build, 'sha256').encode()).hexdigest()[:12]}"
     _write(build / "pyvenv.cfg", "home = /usr/bin\ninclude-system-site-packages = false\n")
-    for program, place in PROGRAMS.items():
+    for program, destination in PROGRAMS.items():
         call = f"from fairway import launch\nraise SystemExit(launch.{program.replace('-', '_')}())\n"
         _write(build / "bin" / program, f"#!{FOLDER / name}/bin/python -I\n{call}")
-        (root / place).mkdir(exist_ok=True)
-        (root / place / program).symlink_to(FOLDER / "current/bin" / program)
+        (root / destination).mkdir(exist_ok=True)
+        (root / destination / program).symlink_to(FOLDER / "current/bin" / program)
     (build / "bin/python").symlink_to("/usr/bin/python3")
     code = "import sys, fairway; sys.path += fairway.__path__; import proto.rules.levels as l; print(l.FEATURE_LEVEL)"
     level = run(build / "bin/python", "-IBc", code)
@@ -111,7 +111,7 @@ def _add_programs(root: Path, build: Path, version: str) -> None:
 
 
 def _add_control(root: Path, version: str, build: str, architecture: str, minors: tuple[int, ...]) -> None:
-    facts = {
+    fields = {
         "version": version,
         "build": build,
         "architecture": architecture,
@@ -120,8 +120,11 @@ def _add_control(root: Path, version: str, build: str, architecture: str, minors
         "minor_beyond": minors[-1] + 1,
     }
     _write(root / "DEBIAN/md5sums", _listing(root, "md5"))
-    _write(root / "DEBIAN/conffiles", "".join(f"/{place}\n" for place in COPIED.values() if place.startswith("etc/")))
-    _write(root / "DEBIAN/control", (PACKAGING / "debian/control").read_text().format_map(facts))
+    _write(
+        root / "DEBIAN/conffiles",
+        "".join(f"/{destination}\n" for destination in COPIED.values() if destination.startswith("etc/")),
+    )
+    _write(root / "DEBIAN/control", (PACKAGING / "debian/control").read_text().format_map(fields))
     for script in ("preinst", "postinst", "prerm", "postrm"):
         _write(root / "DEBIAN" / script, (PACKAGING / "debian" / script).read_text())
 

@@ -14,9 +14,11 @@ from libraries import PYTHON_MINORS, Wheels
 
 def main() -> None:
     wheel, work, folder = map(Path, sys.argv[1:])
-    if (own := sys.version_info.minor) not in PYTHON_MINORS:
-        sys.exit(f"this version of Fairway needs Python 3.{PYTHON_MINORS[0]} to 3.{PYTHON_MINORS[-1]}, not 3.{own}")
-    wheels = Wheels(tuple(minor for minor in PYTHON_MINORS if minor >= own), work)
+    if (python_minor := sys.version_info.minor) not in PYTHON_MINORS:
+        sys.exit(
+            f"this version of Fairway needs Python 3.{PYTHON_MINORS[0]} to 3.{PYTHON_MINORS[-1]}, not 3.{python_minor}"
+        )
+    wheels = Wheels(tuple(minor for minor in PYTHON_MINORS if minor >= python_minor), work)
     try:
         build_package(work, wheel, wheels, on_host=True).rename(folder / "fairway.deb")
     except (OSError, subprocess.SubprocessError) as error:

@@ -24,8 +24,8 @@ def main() -> None:
     description = "Build the Debian package, both wheels, an SBOM, checksums and a signed apt repository."
     parser = argparse.ArgumentParser(prog="./run release", description=description)
     deb.add_options(parser)
-    about_key = f"OpenPGP secret key that signs the repository and the checksums (default: {KEY_DEFAULT}, made once)"
-    parser.add_argument("--key", type=Path, metavar="FILE", help=about_key)
+    key_help = f"OpenPGP secret key that signs the repository and the checksums (default: {KEY_DEFAULT}, made once)"
+    parser.add_argument("--key", type=Path, metavar="FILE", help=key_help)
     arguments = parser.parse_args()
     key = arguments.key or Path(KEY_DEFAULT).expanduser()
     create = arguments.key is None and not key.exists()
@@ -48,9 +48,11 @@ def _build(work: Path, arguments: argparse.Namespace, signer: apt_repository.Sig
     output: Path = arguments.output
     output.mkdir(parents=True, exist_ok=True)
     version = settings()["metadata"]["version"]
-    whole = build_full_wheel(work)
-    package = deb.build(work, whole, output)
-    wheels = [Path(shutil.copy(wheel, output)) for wheel in (whole, client.build_wheel(work / "client", whole))]
+    full_wheel = build_full_wheel(work)
+    package = deb.build(work, full_wheel, output)
+    wheels = [
+        Path(shutil.copy(wheel, output)) for wheel in (full_wheel, client.build_wheel(work / "client", full_wheel))
+    ]
     for artifact in (package, wheels[0]):
         deb.sign(artifact, arguments.sign)
     report_step("writing the SBOM and the checksums")
