@@ -37,7 +37,7 @@ LONG_AGO = float("-inf")
 
 
 class _Member(Node):  # type: ignore[misc]
-    """Compares by identity, which is fast: PySyncObj looks members up dozens of times per message."""
+    """Identifies a member to PySyncObj. Compares by identity for speed: each message takes dozens of lookups."""
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
@@ -46,7 +46,7 @@ class _Member(Node):  # type: ignore[misc]
 
 @functools.cache  # bounded: only members of the cluster are passed to PySyncObj
 def node_of(member: str) -> Node:
-    """Returns pySyncObj's name for a member, always the same object."""
+    """Returns PySyncObj's Node for a member id, always the same object."""
     return _Member(member)
 
 
@@ -133,8 +133,8 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return leader.id if leader is not None else None
 
     def voted_for(self) -> str | None:
-        voted: str | None = self._SyncObj__votedForNodeId
-        return voted
+        candidate_id: str | None = self._SyncObj__votedForNodeId
+        return candidate_id
 
     def term(self) -> int:
         return self._SyncObj__raftCurrentTerm
@@ -166,6 +166,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         return self._SyncObj__raftMatchIndex.get(node_of(member), 0)
 
     def heard_at(self, member: str) -> float:
+        """Returns when the member last replied to this leader, or LONG_AGO if it never has."""
         return self._SyncObj__lastResponseTime.get(node_of(member), LONG_AGO)
 
     # ---- changing -------------------------------------------------------------------------------
@@ -185,6 +186,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         self._outbox._onMessageReceived(node_of(sender), message)
 
     def connected(self, member: str, up: bool) -> None:
+        """Tells PySyncObj that the connection to a member opened or broke."""
         (self._outbox._onNodeConnected if up else self._outbox._onNodeDisconnected)(node_of(member))
 
     def is_connected(self, member: str) -> bool:
@@ -198,6 +200,7 @@ class Algorithm(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftElectionDeadline = now + self._SyncObj__generateRaftTimeout()
 
     def hasten_election(self, at: float) -> None:
+        """Moves the election deadline forward to `at`, unless it is already earlier."""
         self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, at)
 
     def forget_leader(self) -> None:
@@ -222,13 +225,15 @@ class Algorithm(SyncObj):  # type: ignore[misc]
 
     def lower_match_index(self, member: str, index: int) -> None:
         """Accepts that a member lacks entries that it once acknowledged. The commit index never decreases."""
-        matched = self._SyncObj__raftMatchIndex
-        matched[node_of(member)] = min(matched.get(node_of(member), 0), index)
+        match_indexes = self._SyncObj__raftMatchIndex
+        match_indexes[node_of(member)] = min(match_indexes.get(node_of(member), 0), index)
 
     def heard(self, member: str, now: float) -> None:
+        """Records that the member replied to this leader at `now`."""
         self._SyncObj__lastResponseTime[node_of(member)] = now
 
     def applied(self, index: int) -> None:
+        """Records that the entries up to `index` have been applied."""
         self._SyncObj__raftLastApplied = index
 
     def restarted(self, index: int) -> None:
@@ -243,21 +248,21 @@ class Algorithm(SyncObj):  # type: ignore[misc]
 
     def set_members(self, voters: Collection[str], learners: Collection[str], now: float) -> None:
         """Sets the other voters and the learners, keeping the progress of those that remain."""
-        others = {node_of(member) for member in voters if member != self.selfNode.id}
-        readers = {node_of(member) for member in learners} - others - {self.selfNode}
+        other_voters = {node_of(member) for member in voters if member != self.selfNode.id}
+        learner_nodes = {node_of(member) for member in learners} - other_voters - {self.selfNode}
         next_index = self._SyncObj__raftNextIndex
         match_index = self._SyncObj__raftMatchIndex
-        last = self._SyncObj__raftLog.last_index
-        for node in others | readers:
-            next_index.setdefault(node, last + 1)
+        last_index = self._SyncObj__raftLog.last_index
+        for node in other_voters | learner_nodes:
+            next_index.setdefault(node, last_index + 1)
             match_index.setdefault(node, 0)
             self._SyncObj__lastResponseTime.setdefault(node, now)
-        for node in set(next_index) - others - readers:
+        for node in set(next_index) - other_voters - learner_nodes:
             del next_index[node]
             match_index.pop(node, None)
             self._SyncObj__lastResponseTime.pop(node, None)
-        self._SyncObj__otherNodes = others
-        self._SyncObj__readonlyNodes = readers
+        self._SyncObj__otherNodes = other_voters
+        self._SyncObj__readonlyNodes = learner_nodes
 
 
 def tick(algorithm: Algorithm, now: float, random: Callable[[], float]) -> None:

@@ -20,7 +20,7 @@ import pysyncobj.syncobj
 
 from proto.process import clock
 
-_Seen = tuple[float | None, Callable[[], float] | None]
+_TimeAndRandom = tuple[float | None, Callable[[], float] | None]
 
 
 class _Ambient(threading.local):
@@ -31,7 +31,7 @@ class _Ambient(threading.local):
 _ambient = _Ambient()
 
 
-class _NoRandom:
+class _AmbientRandom:
     """Replaces the `random` module within PySyncObj."""
 
     @staticmethod
@@ -52,23 +52,23 @@ def _refuse(*_arguments: Any, **_options: Any) -> NoReturn:
 class ambient:  # a generator would be ten times slower, and this runs several times per message
     """Makes PySyncObj use the fixed time `now` (seconds) and `random` (uniform in [0, 1)) within the block."""
 
-    __slots__ = ("_before", "_within")
+    __slots__ = ("_current", "_previous")
 
     def __init__(self, now: float, random: Callable[[], float]) -> None:
-        self._within: _Seen = (now, random)
-        self._before: _Seen = (None, None)
+        self._current: _TimeAndRandom = (now, random)
+        self._previous: _TimeAndRandom = (None, None)
 
     def __enter__(self) -> None:
-        self._before = (_ambient.now, _ambient.random)
-        _ambient.now, _ambient.random = self._within
+        self._previous = (_ambient.now, _ambient.random)
+        _ambient.now, _ambient.random = self._current
 
     def __exit__(self, *_error: object) -> None:
-        _ambient.now, _ambient.random = self._before
+        _ambient.now, _ambient.random = self._previous
 
 
 def _install() -> None:
     pysyncobj.syncobj.monotonicTime = _monotonic
-    pysyncobj.syncobj.random = _NoRandom
+    pysyncobj.syncobj.random = _AmbientRandom
     for name in ("load", "loads", "dump", "dumps"):
         setattr(pysyncobj.pickle, name, _refuse)
     pysyncobj.journal.loads = _refuse

@@ -20,11 +20,11 @@ Files = Callable[[], Iterable[tuple[str, bytes]]]  # yields (name, chunk) for Ba
 def backup_of(
     store: Store, header: BackupHeader, term: int = 0, files: Files | None = None, sealing_key: bytes = b""
 ) -> Iterator[bytes]:
-    """Yields a backup of `store` as of the first iteration. Some chunks are empty.
+    """Yields a backup of `store` in chunks, some of them empty.
 
-    Stored objects are immutable, so the store may change meanwhile. Sets the format, revision and tables of `header`.
-    `term` is the newest known term. A chunk takes a few milliseconds of CPU. `files` is called after the state has been
-    written.
+    The state is captured when iteration starts. Stored objects are immutable, so the store may change meanwhile. Sets
+    the format, revision and tables of `header`. `term` is the newest known term. A chunk takes a few milliseconds of
+    CPU. `files` is called after the state has been written.
     """
     snapshot = take(store, store.revision, term, ())
     header.revision = snapshot.revision

@@ -17,22 +17,22 @@ def feature_level_of(store: Store) -> int:
 
 def raises_to(transaction: Transaction) -> int:
     """Returns the feature level that a transaction sets, or 0 if it writes no Cluster."""
-    found = 0
+    highest_level = 0
     for operation in transaction.operations:
         if operation.table == CLUSTERS and operation.object:
             try:
-                found = max(found, level(objects.Cluster.FromString(operation.object).feature_level))
+                highest_level = max(highest_level, level(objects.Cluster.FromString(operation.object).feature_level))
             except DecodeError:
                 continue  # the store will refuse this transaction
-    return found
+    return highest_level
 
 
 def too_early(store: Store, transaction: Transaction) -> str:
     """Returns why the cluster's feature level forbids the transaction, or an empty string if it does not."""
-    needed = level(transaction.feature_level)
-    if needed == 1 or needed <= max(feature_level_of(store), raises_to(transaction)):
+    required_level = level(transaction.feature_level)
+    if required_level == 1 or required_level <= max(feature_level_of(store), raises_to(transaction)):
         return ""
     return (
-        f"the change needs feature level {needed}, the cluster is at {feature_level_of(store)}: "
+        f"the change needs feature level {required_level}, the cluster is at {feature_level_of(store)}: "
         "upgrade fairway on the hosts that run an older build (`fairway host ls -o wide` shows them)"
     )

@@ -25,7 +25,7 @@ from raft.messages import (
 )
 
 HELLO_FORMAT = 1
-NUMBER_MAX = 2**62  # of terms, indexes, rounds and offsets
+NUMBER_MAX = 2**62  # the limit for terms, indexes, rounds and offsets
 _LENGTH = struct.Struct(">I")
 LENGTH_BYTES = _LENGTH.size
 
@@ -153,26 +153,26 @@ def decode(content: bytes) -> Message:
                 _bounded(chunk.round),
             )
         case "snapshot_reply":
-            answer = frame.snapshot_reply
+            snapshot_reply = frame.snapshot_reply
             return SnapshotReply(
                 term,
-                _bounded(answer.snapshot_index),
-                _bounded(answer.offset_bytes),
-                _bounded(answer.round),
-                _bounded(answer.log_id),
+                _bounded(snapshot_reply.snapshot_index),
+                _bounded(snapshot_reply.offset_bytes),
+                _bounded(snapshot_reply.round),
+                _bounded(snapshot_reply.log_id),
             )
     raise ValueError("a frame without a known message")
 
 
 def _append(term: int, append: raft_pb2.RaftAppend) -> Append:
     index = _bounded(append.previous_index)
-    before = _bounded(append.previous_term)
+    previous_term = _bounded(append.previous_term)
     entries = []
     for entry in append.entries:
         index += 1
-        if entry.index != index or not before <= entry.term <= term or not entry.command:
+        if entry.index != index or not previous_term <= entry.term <= term or not entry.command:
             raise ValueError(f"entry {entry.index} of term {entry.term} is out of place")
-        before = entry.term
+        previous_term = entry.term
         entries.append((entry.command, entry.index, entry.term))
     return Append(
         term,

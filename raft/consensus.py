@@ -3,7 +3,9 @@
 This module has no I/O, clock or randomness of its own. `deliver` and `tick` are given the time, and outgoing messages
 collect in `outbox`. The caller (raft/driver.py) makes the journal durable before it sends messages that depend on it.
 
-In names, a "rehearsal" is Raft's pre-vote: a poll that precedes an election and does not raise the term.
+In names, a "rehearsal" is Raft's pre-vote: a poll that precedes an election and does not raise the term. A
+"log id" is a random number that tells a member's log from one that replaced it after a loss. A "round" numbers the
+leader's messages, so that replies can confirm that it still leads. A "notice" tells followers of a new commit index.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ from raft.status import Role
 log = logging.getLogger(__name__)
 
 TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers fire strictly after their deadline
-VOTELESS_LOOK_SECONDS = 10.0
+VOTELESS_LOOK_SECONDS = 10.0  # extra delay between ticks for a member with neither a vote nor a leader
 HUNG_UP_HEARTBEATS = 3  # a disconnected leader counts as gone after this many missed heartbeats
 
 
@@ -63,10 +65,10 @@ class Consensus:
         self._journal = journal
         self._random = random
         self._install = install
-        self._me = settings.node_id
+        self._node_id = settings.node_id
         self._rules = rules
         with ambient(now, random):
-            self.algorithm = Algorithm(settings, journal, applied_index, self._send_of_pysyncobj)
+            self.algorithm = Algorithm(settings, journal, applied_index, self._send_from_pysyncobj)
         self.replication = Replication(settings, self.algorithm, journal, self._send, take_snapshot)
         self.algorithm.on_replicate(self._replicate)
         self._now = now
@@ -74,27 +76,27 @@ class Consensus:
         self._silence_s_max = settings.election_ms_min / 1000
         self._membership: tuple[Peer, ...] | None = None
         self._voters: frozenset[str] = frozenset()
-        self.log_ids: dict[str, int] = {}  # by voter: the log to which its vote is tied
+        self.log_ids: dict[str, int] = {}  # voter -> id of the log to which its vote is tied
         self._has_vote = False
-        self.learner_logs: dict[str, int] = {}  # by learner: the log that its acknowledgements refer to
+        self.learner_logs: dict[str, int] = {}  # learner -> id of the log that its acknowledgements refer to
         self.lost_logs: frozenset[str] = frozenset()  # voters that answered this leader with another log id
         self.leader_heard_at = LONG_AGO
         self.heard_at: dict[str, float] = {}
-        self._hung_up: set[str] = set()  # members whose connection broke and has not reopened
-        self._votes: tuple[int, set[str]] = (0, set())
-        self._rehearsal: set[str] | None = None  # pre-votes received; None outside a pre-vote
-        self._rehearsal_won = False
+        self._disconnected: set[str] = set()  # members whose connection broke and has not reopened
+        self._votes: tuple[int, set[str]] = (0, set())  # (term, members that voted for this one)
+        self._pre_votes: set[str] | None = None  # pre-votes received; None outside a pre-vote
+        self._pre_vote_won = False
         self._campaign_handed_over = False
         self._retry_seconds = float("inf")  # retry interval of an election caused by a broken connection
         self._led_term = 0
-        self._beat_at = now  # time of the last heartbeat
+        self._last_heartbeat_at = now  # time of the last heartbeat
         self._round_received = 0
         self._incoming: Incoming | None = None
         self._notice_at: float | None = None
         self.snapshots_refused = 0
         self._refresh_members()
         if self._is_only_voter:
-            self._rehearsal_won = True  # nobody else could win
+            self._pre_vote_won = True  # nobody else could win
 
     # ---- state --------------------------------------------------------------------------------
 
@@ -124,31 +126,31 @@ class Consensus:
         """Returns whether this member recently heard from a majority (as leader) or from its leader."""
         since = now - self._silence_s_max
         if self.leads:
-            heard = {voter for voter in self._voters if self.algorithm.heard_at(voter) > since}
-            return self.majority(heard | {self._me})
+            recent_voters = {voter for voter in self._voters if self.algorithm.heard_at(voter) > since}
+            return self.majority(recent_voters | {self._node_id})
         return self.algorithm.leader_id() is not None and self.leader_heard_at > since
 
     def confirmed(self, round_: int) -> bool:
         """Returns whether a majority answered a message of this round, sent by this leader."""
-        answered = {voter for voter in self._voters if self.replication.round_of(voter) >= round_}
-        return self.majority(answered | {self._me})
+        responders = {voter for voter in self._voters if self.replication.round_of(voter) >= round_}
+        return self.majority(responders | {self._node_id})
 
     def may_go_on(self) -> bool:
         """Returns whether this leader can commit or send more, in which case a `tick` is due at once."""
         if not self.leads:
             return False
-        commit = self.algorithm.commit_index()
-        last = self._journal.last_index
-        if commit < last:
-            matched = {voter for voter in self._voters if self.algorithm.match_index(voter) > commit}
-            if self.majority(matched | {self._me}):
+        commit_index = self.algorithm.commit_index()
+        last_index = self._journal.last_index
+        if commit_index < last_index:
+            voters_ahead = {voter for voter in self._voters if self.algorithm.match_index(voter) > commit_index}
+            if self.majority(voters_ahead | {self._node_id}):
                 return True
         return self.replication.unsent()
 
     def wake_at(self, now: float) -> float:
         """Returns when the next `tick` is due, or infinity if no timer is running."""
         if not self.leads:
-            if self._rehearsal_won:
+            if self._pre_vote_won:
                 return now
             due = self.algorithm.election_at()
             if not self._has_vote and self.algorithm.leader_id() is None:
@@ -156,7 +158,7 @@ class Consensus:
             if self.quorum(now):
                 due = min(due, self.leader_heard_at + self._silence_s_max)
             return due + TIMER_GRAIN_SECONDS
-        if self._voters == {self._me} and not self.learners:
+        if self._voters == {self._node_id} and not self.learners:
             return float("inf")
         due = self.algorithm.heartbeat_at() + TIMER_GRAIN_SECONDS
         return min(due, self._notice_at) if self._notice_at is not None else due
@@ -164,17 +166,17 @@ class Consensus:
     # ---- input --------------------------------------------------------------------------------
 
     def note_turn(self, due_s: float, ended_s: float) -> None:
-        """Adapts the timeouts to how late this member's turns end."""
-        before = self._slowness.stretch
+        """Adapts the timeouts to how late this member's turns (iterations of the driver's loop) end."""
+        previous_stretch = self._slowness.stretch
         self._slowness.note_turn(due_s, ended_s)
-        if (stretch := self._slowness.stretch) != before:
+        if (stretch := self._slowness.stretch) != previous_stretch:
             self._silence_s_max = stretch * self._settings.election_ms_min / 1000
             self.algorithm.stretch_timeouts(stretch)
 
     def connected(self, member: str, up: bool) -> None:
         """Records that the connection to a member opened, or broke and lost the messages in flight."""
         self.algorithm.connected(member, up)
-        (self._hung_up.discard if up else self._hung_up.add)(member)
+        (self._disconnected.discard if up else self._disconnected.add)(member)
         if self.leads:
             self.replication.forget_sent(member)
         else:
@@ -197,20 +199,20 @@ class Consensus:
             self.algorithm.step_down(verdict.newer_term)
         if verdict.from_leader:
             self.leader_heard_at = now
-            self._rehearsal = None
-            self._rehearsal_won = False
+            self._pre_votes = None
+            self._pre_vote_won = False
             self._retry_seconds = float("inf")
         if verdict.reply_accepted and isinstance(message, AppendReply | SnapshotReply):
-            self._note_log(sender, message.log_id)
+            self._record_log_id(sender, message.log_id)
         if verdict.deliver is not None:
             self._round_received = message.round if isinstance(message, Append) else 0
             with ambient(now, self._random):
                 if verdict.vote:
                     self._votes[1].add(sender)
                 self.algorithm.receive(sender, verdict.deliver)
-        if self._rehearsal_won and self.algorithm.term() != view.term:
-            self._rehearsal_won = False  # it was won for a term that has begun meanwhile
-        if verdict.from_leader and self._hung_up:
+        if self._pre_vote_won and self.algorithm.term() != view.term:
+            self._pre_vote_won = False  # the pre-vote was for a term that has since begun
+        if verdict.from_leader and self._disconnected:
             self._hasten_election()
         if verdict.rehearsal_vote:
             self._on_pre_vote(sender)
@@ -219,22 +221,22 @@ class Consensus:
         if verdict.reply_accepted:
             self._on_acknowledgement(sender, message, now)
         if verdict.from_leader and isinstance(message, SnapshotChunk):
-            self._snapshot_chunk(sender, message)
+            self._on_snapshot_chunk(sender, message)
         self._refresh_members()
 
     def tick(self, now: float) -> None:
         """Runs due elections and heartbeats, advances the commit index, and sends entries that members lack."""
         self._now = now
-        asks = not self.leads and (self._rehearsal_won or self.algorithm.election_at() <= now)
-        if asks and self._rehearsal_won:
+        is_election_due = not self.leads and (self._pre_vote_won or self.algorithm.election_at() <= now)
+        if is_election_due and self._pre_vote_won:
             self.algorithm.campaign()
-        elif asks:
-            self._election_due(now)
-        self._rehearsal_won = False
+        elif is_election_due:
+            self._on_election_timeout(now)
+        self._pre_vote_won = False
         if self.leads or self.algorithm.election_at() < now:  # otherwise PySyncObj has nothing to do
             with ambient(now, self._random):
                 self.algorithm.doTick(0)
-        if asks:
+        if is_election_due:
             self.algorithm.hasten_election(now + self._retry_seconds)
         self._refresh_members()
         if self.leads:
@@ -292,51 +294,51 @@ class Consensus:
     def _leader_gone_at(self) -> float:
         """Returns when a disconnected leader counts as gone, or infinity if its connection has not broken.
 
-        The kernel closes the connections of a process that ends, and leaves those of one that is only slow.
+        The kernel closes the connections of a process that ends, and leaves open those of one that is only slow.
         """
-        if self.algorithm.leader_id() not in self._hung_up:
+        if self.algorithm.leader_id() not in self._disconnected:
             return float("inf")
         return self.leader_heard_at + HUNG_UP_HEARTBEATS * self._settings.heartbeat_ms / 1000
 
-    def _place(self) -> int:
+    def _rank(self) -> int:
         """Returns this voter's rank by id. Voters campaign a heartbeat apart in that order, to avoid split votes."""
-        return sum(voter <= self._me for voter in self._voters - self._hung_up)
+        return sum(voter <= self._node_id for voter in self._voters - self._disconnected)
 
     def _hasten_election(self) -> None:
-        self.algorithm.hasten_election(self._leader_gone_at() + self._place() * self._settings.heartbeat_ms / 1000)
+        self.algorithm.hasten_election(self._leader_gone_at() + self._rank() * self._settings.heartbeat_ms / 1000)
 
-    def _election_due(self, now: float) -> None:
+    def _on_election_timeout(self, now: float) -> None:
         if self._leader_gone_at() <= now:
-            self._retry_seconds = (HUNG_UP_HEARTBEATS + self._place()) * self._settings.heartbeat_ms / 1000
+            self._retry_seconds = (HUNG_UP_HEARTBEATS + self._rank()) * self._settings.heartbeat_ms / 1000
         else:
-            self._retry_seconds *= 2  # the usual timeout soon comes first
+            self._retry_seconds *= 2  # back off until the normal election timeout is the shorter one
         with ambient(now, self._random):
             self.algorithm.postpone_election(now)
         self.algorithm.forget_leader()
-        self._rehearsal = None
+        self._pre_votes = None
         if not self._has_vote:
             return
         self._campaign_handed_over = self.algorithm.handed_over()
         if self._campaign_handed_over or self._is_only_voter or "rehearse-elections" not in self._rules:
             self.algorithm.campaign()
             return
-        self._rehearsal = {self._me}
-        last = self._journal.last_index
-        last_term = self._journal.term_at(last) or 0
-        for member in sorted(self._voters - {self._me}):
-            request = VoteRequest(self.algorithm.term() + 1, last, last_term, True, False, self.log_ids[member])
+        self._pre_votes = {self._node_id}
+        last_index = self._journal.last_index
+        last_term = self._journal.term_at(last_index) or 0
+        for member in sorted(self._voters - {self._node_id}):
+            request = VoteRequest(self.algorithm.term() + 1, last_index, last_term, True, False, self.log_ids[member])
             self._send(member, request)
 
     def _on_pre_vote(self, sender: str) -> None:
-        assert self._rehearsal is not None
-        self._rehearsal.add(sender)
-        if self.majority(self._rehearsal):
-            self._rehearsal = None
-            self._rehearsal_won = True
+        assert self._pre_votes is not None
+        self._pre_votes.add(sender)
+        if self.majority(self._pre_votes):
+            self._pre_votes = None
+            self._pre_vote_won = True
 
     # ---- answers and snapshots ----------------------------------------------------------------
 
-    def _note_log(self, sender: str, log_id: int) -> None:
+    def _record_log_id(self, sender: str, log_id: int) -> None:
         """Discards a learner's earlier acknowledgements if its log id has changed."""
         if sender in self.learners and self.learner_logs.get(sender) != log_id:
             self.learner_logs[sender] = log_id
@@ -349,43 +351,43 @@ class Consensus:
             self.algorithm.heard(sender, now)
             self.replication.snapshot_replied(sender, message, now)
 
-    def _snapshot_chunk(self, sender: str, chunk: SnapshotChunk) -> None:
-        have = self._journal.term_at(chunk.snapshot_index) == chunk.snapshot_term
-        if have or chunk.snapshot_index <= self.algorithm.commit_index():
+    def _on_snapshot_chunk(self, sender: str, chunk: SnapshotChunk) -> None:
+        is_in_log = self._journal.term_at(chunk.snapshot_index) == chunk.snapshot_term
+        if is_in_log or chunk.snapshot_index <= self.algorithm.commit_index():
             # The log already covers the snapshot. Replacing it would drop acknowledged entries.
             self.algorithm.committed(chunk.snapshot_index)
             self._incoming = None
-            self._snapshot_done(sender, chunk)
+            self._acknowledge_snapshot(sender, chunk)
             return
-        of = (chunk.snapshot_index, chunk.snapshot_term)
-        if self._incoming is None or (self._incoming.index, self._incoming.term) != of:
+        snapshot_position = (chunk.snapshot_index, chunk.snapshot_term)
+        if self._incoming is None or (self._incoming.index, self._incoming.term) != snapshot_position:
             settings = self._settings
             in_order = "pieces-in-order" in self._rules
-            self._incoming = Incoming(*of, settings.snapshot_bytes_max, in_order, settings.feature_level)
+            self._incoming = Incoming(*snapshot_position, settings.snapshot_bytes_max, in_order, settings.feature_level)
         try:
-            taken = self._incoming.add(Piece(chunk.offset_bytes, chunk.data, chunk.sha256))
-            if taken and chunk.sha256:
+            is_accepted = self._incoming.add(Piece(chunk.offset_bytes, chunk.data, chunk.sha256))
+            if is_accepted and chunk.sha256:
                 snapshot = self._incoming.finish(chunk.sha256)
                 self._incoming = None
                 self._install(snapshot)
                 self.algorithm.restarted(snapshot.index)
-                self._snapshot_done(sender, chunk)
+                self._acknowledge_snapshot(sender, chunk)
                 return
         except ValueError as error:
-            # Never acknowledged: the leader sends it again from the start.
+            # The snapshot is not acknowledged, so the leader sends it again from the start.
             log.error("a snapshot from %s is refused: %s", sender, error)
             self.snapshots_refused += 1
             self._incoming = None
             if "refuse-bad-snapshots" not in self._rules:
-                self._snapshot_done(sender, chunk)
+                self._acknowledge_snapshot(sender, chunk)
                 return
-        wanted = self._incoming.offset_bytes if self._incoming is not None else 0
+        next_offset = self._incoming.offset_bytes if self._incoming is not None else 0
         self._send(
             sender,
-            SnapshotReply(self.algorithm.term(), chunk.snapshot_index, wanted, chunk.round, self._journal.log_id),
+            SnapshotReply(self.algorithm.term(), chunk.snapshot_index, next_offset, chunk.round, self._journal.log_id),
         )
 
-    def _snapshot_done(self, sender: str, chunk: SnapshotChunk) -> None:
+    def _acknowledge_snapshot(self, sender: str, chunk: SnapshotChunk) -> None:
         term = self.algorithm.term()
         next_index = chunk.snapshot_index + 1
         reply = AppendReply(term, next_index, True, False, chunk.round, self._journal.log_id)
@@ -396,10 +398,11 @@ class Consensus:
     def _send(self, member: str, message: Message) -> None:
         self.outbox.append((member, message))
 
-    def _send_of_pysyncobj(self, member: str, message: PySyncObjMessage) -> None:
+    def _send_from_pysyncobj(self, member: str, message: PySyncObjMessage) -> None:
+        """Converts a message from PySyncObj to Fairway's format and queues it."""
         match message["type"]:
             case "request_vote":
-                self._votes = (message["term"], {self._me})
+                self._votes = (message["term"], {self._node_id})
                 self._send(
                     member,
                     VoteRequest(
@@ -423,13 +426,14 @@ class Consensus:
                 raise MemberFault(f"PySyncObj wanted to send a message of type {kind!r}")
 
     def _replicate(self) -> float:
+        """Sends heartbeats and returns the seconds until the next ones."""
         if self._led_term != self.algorithm.term():
             self._led_term = self.algorithm.term()
             self.replication.restart()
-        quiet = self.replication.in_step(self._beat_at)
-        self._beat_at = self._now
+        is_in_step = self.replication.in_step(self._last_heartbeat_at)
+        self._last_heartbeat_at = self._now
         self.replication.send_heartbeats(self._now)
-        return (self._settings.quiet_heartbeat_ms if quiet else self._settings.heartbeat_ms) / 1000
+        return (self._settings.quiet_heartbeat_ms if is_in_step else self._settings.heartbeat_ms) / 1000
 
     # ---- members and view ---------------------------------------------------------------------
 
@@ -438,30 +442,32 @@ class Consensus:
             return
         self._membership = self._journal.membership
         self._voters = frozenset(peer.node_id for peer in self._membership)
-        before = self.log_ids
+        previous_log_ids = self.log_ids
         self.log_ids = {peer.node_id: peer.log_id for peer in self._membership}
-        self._has_vote = has_vote(self._view(self._now, candidate=False))
+        self._has_vote = has_vote(self._view(self._now, for_vote_request=False))
         # A member that was removed and added again has a new log, which is not known to be lost.
-        self.lost_logs = frozenset(voter for voter in self.lost_logs if self.log_ids.get(voter) == before[voter])
+        self.lost_logs = frozenset(
+            voter for voter in self.lost_logs if self.log_ids.get(voter) == previous_log_ids[voter]
+        )
         for member in self._voters & self.learners.keys():
             del self.learners[member]
         self.algorithm.set_members(self._voters, self.learners, self._now)
-        self.replication.set_members((self._voters | self.learners.keys()) - {self._me}, self._voters)
+        self.replication.set_members((self._voters | self.learners.keys()) - {self._node_id}, self._voters)
 
-    def _view(self, now: float, candidate: bool) -> View:
-        """Returns the state for the guard. `candidate` marks a vote request; only those need `leader_alive`."""
+    def _view(self, now: float, for_vote_request: bool) -> View:
+        """Returns the member's state for the guard. `leader_alive` is computed only for a vote request."""
         term, votes = self._votes
         return View(
-            me=self._me,
+            me=self._node_id,
             role=self.algorithm.role(),
             term=self.algorithm.term(),
             voted_for=self.algorithm.voted_for(),
             leader_id=self.algorithm.leader_id(),
-            leader_alive=candidate and self.quorum(now) and now < self._leader_gone_at(),
+            leader_alive=for_vote_request and self.quorum(now) and now < self._leader_gone_at(),
             voters=self._voters,
             learners=self.learners,
             votes=votes if term == self.algorithm.term() else (),
-            rehearsal_votes=self._rehearsal,
+            rehearsal_votes=self._pre_votes,
             commit_index=self.algorithm.commit_index(),
             log=self._journal,
             log_id=self._journal.log_id,

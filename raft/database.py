@@ -2,7 +2,7 @@
 
     sqlite3 /var/lib/fairway/raft/cluster.sqlite "select name, text from tasks"
 
-WAL with synchronous=FULL: a transaction that was committed survives a power cut. Every row that a restart
+The file uses WAL mode with synchronous=FULL, so a committed transaction survives a power cut. Every row that a restart
 depends on carries a CRC-32, since SQLite itself does not notice a flipped bit.
 """
 
@@ -26,12 +26,12 @@ from raft.wal_check import check_wal
 
 FILE_NAME = "cluster.sqlite"
 FORMAT = 1
-WAL_PAGES = 1000  # of 4 KiB, before the WAL is written back
+WAL_PAGES = 1000  # the WAL is checkpointed after this many pages of 4 KiB
 ROWS_AT_ONCE = (64, 16, 4, 1)  # rows per statement; few sizes, since each is compiled and cached
 CACHE_KIB = 2048
 BUSY_SECONDS_MAX = 0.5  # wait for another program's lock; blocks sending, so it is below the election timeout
 _BUSY = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
-_PASSING_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EINTR, errno.EAGAIN)
+_TRANSIENT_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EINTR, errno.EAGAIN)
 NO_ROOM = "no room for the cluster's state: free some on the disk that holds it"
 
 _TABLES = """
@@ -77,34 +77,42 @@ def checksum(*parts: int | bytes | str | None) -> int:
 
 def entry_checksum(index: int, term: int, command: bytes) -> int:
     """Computes `checksum(index, term, command)` faster, because every write needs it."""
-    first = b"%d" % index
-    second = b"%d" % term
-    return zlib.crc32(b"%d:%b%d:%b%d:%b" % (len(first), first, len(second), second, len(command), command))
+    index_bytes = b"%d" % index
+    term_bytes = b"%d" % term
+    return zlib.crc32(
+        b"%d:%b%d:%b%d:%b" % (len(index_bytes), index_bytes, len(term_bytes), term_bytes, len(command), command)
+    )
 
 
 def object_checksum(identifier: str, content: bytes) -> int:
     """Computes `checksum(identifier, content)` faster, because startup needs it for every object."""
-    name = identifier.encode()
-    return zlib.crc32(b"%d:%b%d:%b" % (len(name), name, len(content), content))
+    id_bytes = identifier.encode()
+    return zlib.crc32(b"%d:%b%d:%b" % (len(id_bytes), id_bytes, len(content), content))
 
 
 def request_checksum(position: int, request_id: str, result: bytes) -> int:
     """Computes `checksum(position, request_id, result)` faster, because every write needs it."""
-    first = b"%d" % position
-    second = request_id.encode()
-    return zlib.crc32(b"%d:%b%d:%b%d:%b" % (len(first), first, len(second), second, len(result), result))
+    position_bytes = b"%d" % position
+    id_bytes = request_id.encode()
+    return zlib.crc32(
+        b"%d:%b%d:%b%d:%b" % (len(position_bytes), position_bytes, len(id_bytes), id_bytes, len(result), result)
+    )
 
 
-def insert_rows(database: sqlite3.Connection, head: str, marks: str, rows: Sequence[tuple[object, ...]]) -> None:
-    """Inserts many rows per statement. `head` ends in "values", and `marks` has the placeholders of one row.
+def insert_rows(
+    database: sqlite3.Connection, prefix: str, placeholders: str, rows: Sequence[tuple[object, ...]]
+) -> None:
+    """Inserts many rows per statement. `prefix` ends in "values", and `placeholders` is for one row.
 
     `executemany` would release the GIL twice per row, and wait for it each time if the main thread is busy.
     """
-    done = 0
+    offset = 0
     for count in ROWS_AT_ONCE:
-        while len(rows) - done >= count:
-            database.execute(head + ",".join([marks] * count), tuple(chain.from_iterable(rows[done : done + count])))
-            done += count
+        while len(rows) - offset >= count:
+            database.execute(
+                prefix + ",".join([placeholders] * count), tuple(chain.from_iterable(rows[offset : offset + count]))
+            )
+            offset += count
 
 
 def open_database(path: Path | str) -> sqlite3.Connection:
@@ -127,8 +135,8 @@ def open_database(path: Path | str) -> sqlite3.Connection:
         # SQLite has many errors for a full disk (FULL, IOERR_SHMSIZE, CANTOPEN), and each can mean something else too.
         if path != ":memory:" and is_full(Path(path).parent):
             raise DiskFull(NO_ROOM) from error
-        if (passing := passing_fault(error)) is not None:
-            raise passing from error
+        if (transient_fault := passing_fault(error)) is not None:
+            raise transient_fault from error
         raise fault_of(error, f"the cluster's state in {path} cannot be opened") from error
     Path(path).chmod(0o600)
     return database
@@ -148,7 +156,7 @@ def choose_locking_mode(database: sqlite3.Connection, path: Path) -> None:
 def _connect(path: Path | str) -> sqlite3.Connection:
     if path != ":memory:":
         restore_wal(Path(path))
-        _read_from_disk(Path(path))
+        _drop_page_cache(Path(path))
         check_wal(Path(path))
     database = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_SECONDS_MAX)
     try:
@@ -177,14 +185,14 @@ def is_corrupt(error: Exception) -> bool:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def fault_of(error: Exception, what: str) -> MemberFault:
+def fault_of(error: Exception, context: str) -> MemberFault:
     """Converts a read error to a fault, which is StateDamaged if the file's content is to blame.
 
     A changed name in the schema gives SQLITE_ERROR, and a value that cannot be decoded an error without a code.
     """
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
-    damaged = is_corrupt(error) or (code == sqlite3.SQLITE_ERROR and not isinstance(error, OSError))
-    return (StateDamaged if damaged else MemberFault)(f"{what}: {error}")
+    is_damaged = is_corrupt(error) or (code == sqlite3.SQLITE_ERROR and not isinstance(error, OSError))
+    return (StateDamaged if is_damaged else MemberFault)(f"{context}: {error}")
 
 
 def passing_fault(error: Exception) -> NotWritten | None:
@@ -194,12 +202,12 @@ def passing_fault(error: Exception) -> NotWritten | None:
         return DiskFull(NO_ROOM)
     if code in _BUSY:
         return DatabaseBusy("another program holds the cluster's state locked: end it, or open the file with -readonly")
-    if code == sqlite3.SQLITE_NOMEM or (isinstance(error, OSError) and error.errno in _PASSING_ERRORS):
+    if code == sqlite3.SQLITE_NOMEM or (isinstance(error, OSError) and error.errno in _TRANSIENT_ERRORS):
         return NotWritten(f"the cluster's state cannot be opened just now: {error}")
     return None
 
 
-def _read_from_disk(path: Path) -> None:
+def _drop_page_cache(path: Path) -> None:
     """Evicts the files from the page cache.
 
     After a failed write the cache may hold data that the disk lacks, and the kernel reports that only once.

@@ -33,17 +33,18 @@ class Changed(Generic[M]):
     def __init__(self) -> None:
         self.before: dict[str, M | None] = {}
         self.lost = False
-        self.held: list[object] = []  # what the objects in `before` refer to
+        self.held: list[object] = []  # keeps alive what the objects in `before` refer to
         self.held_bytes = 0
         self._held_for_taken: list[object] = []
 
     def take(self) -> dict[str, M | None]:
-        taken = self.before
+        """Returns the previous values by id, and starts a new collection."""
+        previous_values = self.before
         self.before = {}
         self._held_for_taken = self.held
         self.held = []
         self.held_bytes = 0
-        return taken
+        return previous_values
 
 
 class Groups:
@@ -86,9 +87,9 @@ class SortedRows(Generic[R]):
         else:
             self._rows.append(row)
 
-    def remove(self, beginning: tuple[Any, ...]) -> None:
+    def remove(self, prefix: tuple[Any, ...]) -> None:
         """Removes the one row with this prefix."""
-        del self.rows[bisect_left(self.rows, beginning)]
+        del self.rows[bisect_left(self.rows, prefix)]
 
 
 class Ordered:
@@ -108,6 +109,7 @@ class Ordered:
             self._ids.add(new_row)
 
     def after(self, key: str) -> Iterator[str]:
+        """Returns the ids whose keys are greater than `key`, in key order."""
         rows = self._ids.rows
         return (rows[position][1] for position in range(bisect_right(rows, key, key=itemgetter(0)), len(rows)))
 

@@ -75,29 +75,31 @@ class Driver:
         self._settings = settings
         self._database = database
         self._state_file = StateFile(database, settings.feature_level)
-        self._stored = self._state_file.load(self.store)
+        self._stored_position = self._state_file.load(self.store)
         self._eraser = Eraser(database, random)
-        self.journal = Journal(database, self._stored.membership, rules, lambda: int(random() * (1 << LOG_ID_BITS)) + 1)
-        if not self.journal.first_index <= self._stored.index <= self.journal.last_index:
+        self.journal = Journal(
+            database, self._stored_position.membership, rules, lambda: int(random() * (1 << LOG_ID_BITS)) + 1
+        )
+        if not self.journal.first_index <= self._stored_position.index <= self.journal.last_index:
             raise StateDamaged("log and tables do not fit together")
         if settings.bootstrap and self.journal.last_index == 1 and not self.journal.membership:
             self._bootstrap()
         self.consensus = Consensus(
-            settings, self.journal, self._stored.index, now, random, self._take_snapshot, self._install, rules
+            settings, self.journal, self._stored_position.index, now, random, self._take_snapshot, self._install, rules
         )
         self._changes = Changes(self.consensus, self.journal)
         self._requests: deque[Asked] = deque()
         self._waiting: dict[int, tuple[int, object]] = {}  # index -> (term, ticket)
         self._barriers: list[_Barrier] = []
-        self._installed: Snapshot | None = None
-        self._gather_until = now
+        self._installed_snapshot: Snapshot | None = None
+        self._batch_until = now
         self._flush_due = self._eraser.due_at(self.store, now)
         self._text_due = now if self._state_file.text_missing else NEVER
 
     # ---- input --------------------------------------------------------------------------------
 
     def request(self, request: Asked) -> None:
-        """Queues a request for the next turn; its answer comes with a turn."""
+        """Queues a request for the next turn. That turn or a later one returns the answer."""
         self._requests.append(request)
 
     def deliver(self, sender: str, message: Message, now: float) -> None:
@@ -115,18 +117,18 @@ class Driver:
             return now
         requests_due = NEVER
         if self._requests:
-            requests_due = self._gather_until if self._waiting or self._barriers else now
+            requests_due = self._batch_until if self._waiting or self._barriers else now
         return min(
             requests_due, self.consensus.wake_at(now), self._changes.wake_at(now), min(self._flush_due, self._text_due)
         )
 
     def idle(self, now: float) -> bool:
-        """Returns whether a turn would write, send and answer nothing. Valid only if just messages have arrived."""
+        """Returns whether a turn would write, send and answer nothing. Assumes that only messages arrived."""
         consensus = self.consensus
         return not (
             consensus.outbox
             or self._barriers
-            or self._installed is not None
+            or self._installed_snapshot is not None
             or self.journal.dirty
             or (self._waiting and not consensus.leads)
             or self._changes.wake_at(now) < NEVER
@@ -140,21 +142,21 @@ class Driver:
         """Runs one turn. Raises MemberFault if the disk fails or the state can no longer be trusted.
 
         If `send` is given, messages leave as early as is safe, and the returned outbox is empty. A leader's entries
-        leave before the disk write (see `_take_early`), and all others before anything is applied.
+        leave before the disk write (see `_take_early_appends`), and all others before anything is applied.
         """
         turn = Turn()
-        if now >= self._gather_until or not (self._waiting or self._barriers):
+        if now >= self._batch_until or not (self._waiting or self._barriers):
             self._take_requests(turn, now)
         self.consensus.tick(now)
         self._step_changes(turn, now)
-        if send is not None and (early := self._take_early()):
-            send(early)
+        if send is not None and (early_appends := self._take_early_appends()):
+            send(early_appends)
         try:
-            if "persist-before-send" in self._rules or self._installed is not None or now >= self._flush_due:
+            if "persist-before-send" in self._rules or self._installed_snapshot is not None or now >= self._flush_due:
                 self._make_durable(now)
         except sqlite3.Error as error:
-            if (passing := passing_fault(error)) is not None:
-                raise passing from error
+            if (transient_fault := passing_fault(error)) is not None:
+                raise transient_fault from error
             fault = StateDamaged if is_corrupt(error) else MemberFault
             raise fault(f"the cluster's state cannot be written: {error}") from error
         turn.outbox = self.consensus.outbox
@@ -162,15 +164,15 @@ class Driver:
         if send is not None:
             send(turn.outbox)
             turn.outbox = []
-        turn.restored = self._installed is not None
-        self._installed = None
+        turn.restored = self._installed_snapshot is not None
+        self._installed_snapshot = None
         self._apply(turn, now)
         self._answer_barriers(turn)
         return turn
 
     def close(self, write: bool) -> list[Answer]:
         """Fails the waiting requests. With `write`, also flushes the tables so that the next start is quick."""
-        answers = self._drop_waiting("consensus stops on this host")
+        answers = self._fail_waiting("consensus stops on this host")
         try:
             if write and self._state_file.dirty_count:
                 self._flush_due = 0.0
@@ -185,18 +187,18 @@ class Driver:
         if not self._requests:
             return
         # Later requests are batched while these are in flight, so that clients share a round trip and a write.
-        self._gather_until = now + self._settings.gather_ms_max / 1000
-        quorum = self.consensus.quorum(now)
+        self._batch_until = now + self._settings.gather_ms_max / 1000
+        has_quorum = self.consensus.quorum(now)
         barriers: list[ReadBarrier] = []
-        room = self._settings.proposals_turn_max
-        while self._requests and room > 0:
+        proposals_left = self._settings.proposals_turn_max
+        while self._requests and proposals_left > 0:
             request = self._requests.popleft()
             if isinstance(request, Propose):
-                room -= 1
-                self._propose(turn, (request.ticket,), request.command_after, quorum)
+                proposals_left -= 1
+                self._propose(turn, (request.ticket,), request.command_after, has_quorum)
             elif isinstance(request, ProposeChain):
-                room -= len(request.tickets)
-                self._propose(turn, request.tickets, request.command_after, quorum)
+                proposals_left -= len(request.tickets)
+                self._propose(turn, request.tickets, request.command_after, has_quorum)
             elif isinstance(request, ReadBarrier):
                 barriers.append(request)
             elif isinstance(request, Follow):
@@ -209,14 +211,14 @@ class Driver:
             self._begin_barriers(turn, barriers, now)
 
     def _propose(
-        self, turn: Turn, tickets: Sequence[object], command: Callable[[Sequence[int]], bytes], quorum: bool
+        self, turn: Turn, tickets: Sequence[object], build_command: Callable[[Sequence[int]], bytes], has_quorum: bool
     ) -> None:
-        """Appends consecutive commands, one per ticket. `command` receives the indexes of the earlier ones."""
+        """Appends consecutive commands, one per ticket. `build_command` receives the indexes of the earlier ones."""
         consensus = self.consensus
         refusal: NotLeader | Unavailable
         if not consensus.leads:
             refusal = NotLeader(consensus.algorithm.leader_id())
-        elif not quorum:
+        elif not has_quorum:
             refusal = Unavailable("this host hears no majority of the voters: nothing can be changed now")
         elif self._changes.handing_over:
             refusal = Unavailable("the leadership is being handed over: try again in a moment")
@@ -225,7 +227,7 @@ class Driver:
         else:
             indexes: list[int] = []
             for ticket in tickets:
-                indexes.append(consensus.append(command(indexes)))
+                indexes.append(consensus.append(build_command(indexes)))
                 self._waiting[indexes[-1]] = (consensus.algorithm.term(), ticket)
             return
         turn.answers.extend((ticket, refusal) for ticket in tickets)
@@ -236,7 +238,7 @@ class Driver:
             refusal = NotLeader(algorithm.leader_id())
             turn.answers.extend((barrier.ticket, refusal) for barrier in barriers)
             return
-        # Before an entry of its own term is committed a leader does not know what is committed.
+        # A leader does not know the commit index until an entry of its own term is committed.
         read_index = max(algorithm.commit_index(), algorithm.noop_index())
         round_ = self.consensus.new_round(now)
         self._barriers.extend(_Barrier(barrier.ticket, round_, read_index) for barrier in barriers)
@@ -247,11 +249,11 @@ class Driver:
         if answer is not None:
             turn.answers.append(answer)
         if not self.consensus.leads and (self._waiting or self._barriers):
-            turn.answers.extend(self._drop_waiting("leadership was lost before it was committed"))
+            turn.answers.extend(self._fail_waiting("leadership was lost before it was committed"))
         if self.consensus.leads and self.journal.last_index > last_index:
-            self.consensus.send_new(now)  # what was appended since the tick
+            self.consensus.send_new(now)  # sends the entries appended since the tick
 
-    def _take_early(self) -> Outbox:
+    def _take_early_appends(self) -> Outbox:
         """Removes and returns the Append messages that a leader may send before its own disk write.
 
         Raft lets a leader write and send in parallel (Ongaro's thesis, 10.2.1), provided that it counts itself only for
@@ -260,37 +262,37 @@ class Driver:
         """
         if not self.consensus.leads or self.journal.promises_dirty:
             return []
-        early: Outbox = []
-        later: Outbox = []
-        late_members: set[str] = set()
+        early_messages: Outbox = []
+        deferred_messages: Outbox = []
+        deferred_members: set[str] = set()
         for member, message in self.consensus.outbox:
-            durable = self.journal.durable_index if "count-own-disk" in self._rules else self.journal.last_index
-            harmless = isinstance(message, Append) and message.commit_index <= durable
-            if harmless and member not in late_members:
-                early.append((member, message))
+            durable_index = self.journal.durable_index if "count-own-disk" in self._rules else self.journal.last_index
+            can_send_early = isinstance(message, Append) and message.commit_index <= durable_index
+            if can_send_early and member not in deferred_members:
+                early_messages.append((member, message))
             else:
-                late_members.add(member)  # keeps each member's messages in order
-                later.append((member, message))
-        self.consensus.outbox = later
-        return early
+                deferred_members.add(member)  # keeps each member's messages in order
+                deferred_messages.append((member, message))
+        self.consensus.outbox = deferred_messages
+        return early_messages
 
-    def _drop_waiting(self, why: str) -> list[Answer]:
+    def _fail_waiting(self, reason: str) -> list[Answer]:
         answers: list[Answer] = [
-            (ticket, Ambiguous(f"{why}: it may happen or not, retry with the same request id"))
+            (ticket, Ambiguous(f"{reason}: it may happen or not, retry with the same request id"))
             for _, ticket in self._waiting.values()
         ]
-        lost = NotLeader(self.consensus.algorithm.leader_id())
-        answers.extend((barrier.ticket, lost) for barrier in self._barriers)
+        not_leader = NotLeader(self.consensus.algorithm.leader_id())
+        answers.extend((barrier.ticket, not_leader) for barrier in self._barriers)
         self._waiting.clear()
         self._barriers.clear()
         return answers
 
     def _answer_barriers(self, turn: Turn) -> None:
-        applied = self.consensus.algorithm.applied_index()
+        applied_index = self.consensus.algorithm.applied_index()
         pending: list[_Barrier] = []
         for barrier in self._barriers:
-            confirmed = "confirm-reads" not in self._rules or self.consensus.confirmed(barrier.round)
-            if applied >= barrier.read_index and confirmed:
+            is_confirmed = "confirm-reads" not in self._rules or self.consensus.confirmed(barrier.round)
+            if applied_index >= barrier.read_index and is_confirmed:
                 turn.answers.append((barrier.ticket, None))
             else:
                 pending.append(barrier)
@@ -301,21 +303,23 @@ class Driver:
     def _make_durable(self, now: float) -> None:
         state_due = now >= self._flush_due or (self._state_file.dirty_count >= self._settings.state_flush_objects)
         text_due = not state_due and now >= self._text_due
-        if not (self.journal.dirty or state_due or text_due or self._installed):
+        if not (self.journal.dirty or state_due or text_due or self._installed_snapshot):
             return
-        applied = self._applied_position() if state_due or self._installed is not None else self._stored
+        applied = (
+            self._applied_position() if state_due or self._installed_snapshot is not None else self._stored_position
+        )
         with self._transaction():
-            self.journal.flush(with_commit=state_due or text_due or self._installed is not None)
-            if self._installed is not None:
+            self.journal.flush(with_commit=state_due or text_due or self._installed_snapshot is not None)
+            if self._installed_snapshot is not None:
                 self._state_file.replace(self.store, applied)
             elif state_due:
                 self._state_file.flush(applied, self.store.revision)
             elif text_due:
                 self._state_file.write_texts()
         self.journal.flushed()
-        if state_due or self._installed is not None:
+        if state_due or self._installed_snapshot is not None:
             self._state_file.flushed()
-            self._stored = applied
+            self._stored_position = applied
             self._compact()
             if now >= self._eraser.due_at(self.store, now):
                 self._erase(now)
@@ -336,8 +340,8 @@ class Driver:
 
     def _applied_position(self) -> Applied:
         index = self.consensus.algorithm.applied_index()
-        if self._installed is not None:
-            index = self._installed.index
+        if self._installed_snapshot is not None:
+            index = self._installed_snapshot.index
         term = self.journal.term_at(index)
         assert term is not None
         return Applied(index, term, self.journal.membership_at(index))
@@ -345,18 +349,18 @@ class Driver:
     def _compact(self) -> None:
         settings = self._settings
         journal = self.journal
-        to_index = min(journal.last_index - settings.log_entries_kept_max, self._stored.index)
-        excess = journal.bytes_kept - settings.log_bytes_kept_max
+        to_index = min(journal.last_index - settings.log_entries_kept_max, self._stored_position.index)
+        excess_bytes = journal.bytes_kept - settings.log_bytes_kept_max
         index = journal.first_index
-        while excess > 0 and index < self._stored.index:
-            excess -= len(journal.entries(index, 1)[0][0])
+        while excess_bytes > 0 and index < self._stored_position.index:
+            excess_bytes -= len(journal.entries(index, 1)[0][0])
             index += 1
         journal.compact(max(to_index, index))
 
     def _erase(self, now: float) -> None:
         """Erases old state from the files. The tables on disk must include the last applied entry."""
         revision = wanted_revision(self.store)
-        self.journal.compact(min(revision, self._stored.index))
+        self.journal.compact(min(revision, self._stored_position.index))
         with self._transaction():
             self.journal.flush()
         self.journal.flushed()
@@ -366,9 +370,9 @@ class Driver:
         """Makes the first member of a new cluster its only voter."""
         settings = self._settings
         address = settings.advertise_address or settings.listen_address
-        me = Peer(settings.node_id, address, settings.port, self.journal.log_id)
+        local_peer = Peer(settings.node_id, address, settings.port, self.journal.log_id)
         self.journal.setCurrentTerm(1, settings.node_id)
-        self.journal.add(membership_command((me,)), 2, 1)
+        self.journal.add(membership_command((local_peer,)), 2, 1)
         self.journal.setRaftCommitIndex(2)
 
     def _take_snapshot(self) -> Snapshot:
@@ -378,24 +382,24 @@ class Driver:
     def _install(self, snapshot: Snapshot) -> None:
         self.journal.restart(snapshot.index, snapshot.term, snapshot.membership)
         self.store.restore(snapshot.objects, snapshot.requests, snapshot.revision)
-        self._installed = snapshot
+        self._installed_snapshot = snapshot
 
     # ---- applying -----------------------------------------------------------------------------
 
     def _apply(self, turn: Turn, now: float) -> None:
         algorithm = self.consensus.algorithm
         start = algorithm.applied_index() + 1
-        commit = algorithm.commit_index()
-        count = min(commit - start + 1, self._settings.applied_turn_max)
+        commit_index = algorithm.commit_index()
+        count = min(commit_index - start + 1, self._settings.applied_turn_max)
         if count <= 0:
             return
         for entry in self.journal.entries(start, count):
-            self._apply_one(turn, entry)
+            self._apply_entry(turn, entry)
             algorithm.applied(entry[1])
         if self._state_file.dirty_count:
             self._flush_due = min(self._flush_due, now + self._settings.state_flush_ms / 1000)
 
-    def _apply_one(self, turn: Turn, entry: Entry) -> None:
+    def _apply_entry(self, turn: Turn, entry: Entry) -> None:
         command, index, term = entry
         kind = command[0]
         if kind == TRANSACTION:
@@ -432,9 +436,9 @@ class Driver:
         if "remember-requests" not in self._rules:
             transaction.request_id = ""
         request_id = transaction.request_id
-        repeated = self.store.remembers(request_id)
+        is_duplicate = self.store.remembers(request_id)
         result, changes = self.store.apply(transaction, index)
-        if not repeated:
+        if not is_duplicate:
             self._state_file.note(request_id, result, changes)
         if changes:
             turn.batches.append(ChangeBatch(index, changes))

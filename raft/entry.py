@@ -22,7 +22,7 @@ MEMBERSHIP = 2
 _TRANSACTION_BYTE = bytes([TRANSACTION])
 _MEMBERSHIP_BYTE = bytes([MEMBERSHIP])
 
-# Every log begins with it, so that the logs of all members agree on their first entry.
+# Every log begins with this no-op, so that the logs of all members agree on their first entry.
 FIRST_ENTRY: Entry = (bytes([NOTHING]), 1, 0)
 
 

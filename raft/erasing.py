@@ -29,14 +29,14 @@ class Eraser:
     def __init__(self, database: sqlite3.Connection, random: Callable[[], float]) -> None:
         self._database = database
         self._random = random
-        self._done_revision = 0
+        self._erased_revision = 0
         self._due_at = inf
         if database.execute("select 1 from sqlite_master where name = 'erased'").fetchall():
-            self._done_revision = database.execute("select max(revision) from erased").fetchall()[0][0] or 0
+            self._erased_revision = database.execute("select max(revision) from erased").fetchall()[0][0] or 0
 
     def due_at(self, store: Store, now: float) -> float:
         """Returns when to call `erase`; infinity if there is nothing to erase."""
-        if self._due_at == inf and wanted_revision(store) > self._done_revision:
+        if self._due_at == inf and wanted_revision(store) > self._erased_revision:
             self._due_at = now + self._random() * SPREAD_SECONDS
         return self._due_at
 
@@ -44,19 +44,19 @@ class Eraser:
         """Rewrites the files. Call it between transactions, once the log on disk begins at `revision` or later."""
         database = self._database
         try:
-            self._check_room()
+            self._check_free_space()
             database.execute("create table if not exists erased (revision integer not null) strict")
             database.execute("vacuum")
             if database.execute("pragma wal_checkpoint(truncate)").fetchall()[0][0]:
                 raise sqlite3.OperationalError("another program reads the file")
             database.execute("insert into erased values (?)", (revision,))
-            self._done_revision = revision
+            self._erased_revision = revision
             self._due_at = inf
         except (sqlite3.Error, OSError) as error:
             log.warning("earlier states cannot be erased from the cluster's database yet: %s", error)
             self._due_at = now + RETRY_SECONDS
 
-    def _check_room(self) -> None:
+    def _check_free_space(self) -> None:
         """Raises OSError unless there is room for two copies, and to rebuild the reserve that a vacuum gives up."""
         if path := self._database.execute("pragma database_list").fetchall()[0][2]:
             needed_bytes = 2 * Path(path).stat().st_size + 2 * AMPLE_BYTES
@@ -65,4 +65,5 @@ class Eraser:
 
 
 def wanted_revision(store: Store) -> int:
+    """Returns the revision before which the cluster wants its state erased, or 0."""
     return max((cluster.erase_before_revision for cluster in store.table(Cluster)), default=0)

@@ -11,8 +11,8 @@ class NotLeader(NotServed):
     """Reports that this member does not lead, and nothing was changed. `leader_id` is None if it is unknown."""
 
     def __init__(self, leader_id: str | None) -> None:
-        known = f"{leader_id} does" if leader_id else "no leader is known at the moment"
-        super().__init__(f"this host does not lead the cluster: {known}")
+        leader_hint = f"{leader_id} does" if leader_id else "no leader is known at the moment"
+        super().__init__(f"this host does not lead the cluster: {leader_hint}")
         self.leader_id = leader_id
 
 

@@ -26,9 +26,9 @@ class LevelUnknown(MemberFault):
         )
 
 
-def level(stated: int) -> int:
-    """Returns the level that a message states. An unset field means 1."""
-    return max(stated, 1)
+def level(field_value: int) -> int:
+    """Returns the level for the value of a `feature_level` field. An unset field means 1."""
+    return max(field_value, 1)
 
 
 def require(known: int, needed: int) -> None:

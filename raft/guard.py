@@ -59,15 +59,15 @@ class View:
     term: int
     voted_for: str | None
     leader_id: str | None
-    leader_alive: bool  # a leader was heard within the shortest election time, or it leads with a majority
+    leader_alive: bool  # it heard a leader within the shortest election timeout, or it leads with a majority
     voters: Collection[str]
     learners: Collection[str]  # members without a vote that this leader replicates to
-    votes: Collection[str]  # who voted for it in this term
+    votes: Collection[str]  # the members that voted for this one in this term
     rehearsal_votes: Collection[str] | None  # pre-votes received; None outside a pre-vote
     commit_index: int
     log: Log
     log_id: int = 0
-    log_ids: Mapping[str, int] = field(default_factory=dict)  # by voter, from the membership; 0 matches any log
+    log_ids: Mapping[str, int] = field(default_factory=dict)  # voter -> log id in the membership; 0 matches any log
     rules: Rules = ALL_RULES  # raft/rules.py
 
 
@@ -106,27 +106,27 @@ def examine(view: View, sender: str, message: Message) -> Verdict:
                 return Verdict(dropped="no newer term, or a stranger's")
             return Verdict(newer_term=message.term)
         case SnapshotChunk():
-            refused = _not_from_leader(view, sender, message.term)
-            if refused is not None:
-                return refused
-            commit = view.commit_index if "commit-only-verified" in view.rules else message.snapshot_index
-            return Verdict(deliver=_heartbeat(message.term, commit), from_leader=True)
+            rejection = _reject_unless_leader(view, sender, message.term)
+            if rejection is not None:
+                return rejection
+            commit_index = view.commit_index if "commit-only-verified" in view.rules else message.snapshot_index
+            return Verdict(deliver=_heartbeat(message.term, commit_index), from_leader=True)
 
 
 def is_up_to_date(view: View, last_log_index: int, last_log_term: int) -> bool:
     """Returns whether a candidate's log may replace the member's (Raft, section 5.4.1)."""
-    own_term = view.log.term_at(view.log.last_index)
-    assert own_term is not None
-    return (last_log_term, last_log_index) >= (own_term, view.log.last_index)
+    local_term = view.log.term_at(view.log.last_index)
+    assert local_term is not None
+    return (last_log_term, last_log_index) >= (local_term, view.log.last_index)
 
 
 def has_vote(view: View) -> bool:
     """Returns whether the membership gives this member a vote that is tied to its current log."""
-    return view.me in view.voters and _is_its_log(view, view.log_ids.get(view.me, 0), view.log_id)
+    return view.me in view.voters and _log_id_matches(view, view.log_ids.get(view.me, 0), view.log_id)
 
 
-def _is_its_log(view: View, wanted: int, found: int) -> bool:
-    return wanted in (0, found) or "vote-of-its-log" not in view.rules
+def _log_id_matches(view: View, expected_id: int, actual_id: int) -> bool:
+    return expected_id in (0, actual_id) or "vote-of-its-log" not in view.rules
 
 
 def _vote_request(view: View, sender: str, request: VoteRequest) -> Verdict:
@@ -135,19 +135,19 @@ def _vote_request(view: View, sender: str, request: VoteRequest) -> Verdict:
     if request.term < view.term:
         return Verdict(replies=_stale_term_replies(view), dropped="an older term")
     if not view.voters and "newcomers-do-not-vote" in view.rules:
-        # It was never given the cluster's log, or has lost its disk: it may have voted in this term before.
+        # This member never received the cluster's log, or has lost its disk and may already have voted in this term.
         return Verdict(dropped="this member knows no membership yet")
-    if not _is_its_log(view, request.log_id, view.log_id):
+    if not _log_id_matches(view, request.log_id, view.log_id):
         return Verdict(dropped="the vote is that of a log which this member has lost")
-    free = request.term > view.term or view.voted_for in (None, sender)
-    willing = free and is_up_to_date(view, request.last_log_index, request.last_log_term)
+    is_vote_available = request.term > view.term or view.voted_for in (None, sender)
+    would_vote = is_vote_available and is_up_to_date(view, request.last_log_index, request.last_log_term)
     if request.rehearsal:
-        if willing:
+        if would_vote:
             return Verdict(replies=(Vote(request.term, rehearsal=True),))
         # The sender is still in the previous term. If this term's vote is taken, say so, or it would retry forever.
-        return Verdict(replies=() if free else _stale_term_replies(view), dropped="would not vote for it")
+        return Verdict(replies=() if is_vote_available else _stale_term_replies(view), dropped="would not vote for it")
     if request.term == view.term and view.voted_for == sender and "repeat-votes" in view.rules:
-        return Verdict(replies=(Vote(request.term),))  # it asks again: the first answer was lost
+        return Verdict(replies=(Vote(request.term),))  # a repeated request: the first reply was lost
     return Verdict(
         deliver={
             "type": "request_vote",
@@ -162,10 +162,10 @@ def _vote(view: View, sender: str, vote: Vote) -> Verdict:
     if sender not in view.voters and "members-only" in view.rules:
         return Verdict(dropped="a vote of somebody without one")
     if vote.rehearsal:
-        counts = view.rehearsal_votes is not None and vote.term == view.term + 1
-        return Verdict(rehearsal_vote=counts, dropped="" if counts else "not asked for")
-    again = sender in view.votes and "count-votes-once" in view.rules
-    if view.role != "candidate" or vote.term != view.term or again:
+        is_counted = view.rehearsal_votes is not None and vote.term == view.term + 1
+        return Verdict(rehearsal_vote=is_counted, dropped="" if is_counted else "not asked for")
+    is_duplicate = sender in view.votes and "count-votes-once" in view.rules
+    if view.role != "candidate" or vote.term != view.term or is_duplicate:
         return Verdict(dropped="not asked for, or counted already")
     return Verdict(deliver={"type": "response_vote", "term": vote.term}, vote=True)
 
@@ -175,7 +175,7 @@ def _reply(view: View, sender: str, reply: AppendReply | SnapshotReply) -> Verdi
         return Verdict(dropped="an acknowledgement of another term")
     if sender not in view.voters and sender not in view.learners:
         return Verdict(dropped="an acknowledgement of a stranger")
-    if not _is_its_log(view, view.log_ids.get(sender, 0), reply.log_id):
+    if not _log_id_matches(view, view.log_ids.get(sender, 0), reply.log_id):
         return Verdict(dropped="an acknowledgement of a log that began anew", lost_log=True)
     if isinstance(reply, SnapshotReply):
         return Verdict(reply_accepted=True)
@@ -192,7 +192,7 @@ def _reply(view: View, sender: str, reply: AppendReply | SnapshotReply) -> Verdi
     )
 
 
-def _not_from_leader(view: View, sender: str, term: int) -> Verdict | None:
+def _reject_unless_leader(view: View, sender: str, term: int) -> Verdict | None:
     if term < view.term:
         return Verdict(replies=_stale_term_replies(view), dropped="a leader of an older term")
     if term == view.term and (view.role == "leader" or view.leader_id not in (None, sender)):
@@ -205,31 +205,31 @@ def _stale_term_replies(view: View) -> tuple[Message, ...]:
 
 
 def _append(view: View, sender: str, append: Append) -> Verdict:
-    refused = _not_from_leader(view, sender, append.term)
-    if refused is not None:
-        return refused
+    rejection = _reject_unless_leader(view, sender, append.term)
+    if rejection is not None:
+        return rejection
     if "keep-matching-entries" not in view.rules and append.previous_index >= view.log.first_index:
-        return _as_it_came(append)
+        return _pass_unguarded(append)
     log = view.log
-    previous = append.previous_index
+    previous_index = append.previous_index
     entries = append.entries
-    if previous < log.first_index:
-        # Everything up to the base is applied, so it equals the leader's log; only the rest is of use.
+    if previous_index < log.first_index:
+        # All entries up to the oldest one kept are applied, so they match the leader's log. Use only the later ones.
         entries = tuple(entry for entry in entries if entry[1] > log.first_index)
-        previous = log.first_index
-    elif log.term_at(previous) != append.previous_term:
+        previous_index = log.first_index
+    elif log.term_at(previous_index) != append.previous_term:
         return _mismatch(view, append)
-    verified, fresh = _compare(log, previous, entries)
-    if not fresh:
-        # PySyncObj would cut off all that follows `previous`, acknowledged entries included.
+    verified_index, new_entries = _compare(log, previous_index, entries)
+    if not new_entries:
+        # PySyncObj would cut off all that follows `previous_index`, acknowledged entries included.
         return Verdict(
-            deliver=_heartbeat(append.term, max(view.commit_index, _verified_commit(view, append, verified))),
-            replies=(AppendReply(append.term, verified + 1, True, False, append.round, view.log_id),),
+            deliver=_heartbeat(append.term, max(view.commit_index, _verified_commit(view, append, verified_index))),
+            replies=(AppendReply(append.term, verified_index + 1, True, False, append.round, view.log_id),),
             from_leader=True,
         )
-    if verified < view.commit_index:
+    if verified_index < view.commit_index:
         raise MemberFault(
-            f"{sender}, leader of term {append.term}, has another entry {verified + 1} than this member, "
+            f"{sender}, leader of term {append.term}, has another entry {verified_index + 1} than this member, "
             f"which has committed everything to {view.commit_index}: the cluster's state has forked"
         )
     return Verdict(
@@ -237,19 +237,19 @@ def _append(view: View, sender: str, append: Append) -> Verdict:
             "type": "append_entries",
             "term": append.term,
             "commit_index": append.commit_index,
-            "entries": list(fresh),
-            "prevLogIdx": verified,
-            "prevLogTerm": log.term_at(verified),
+            "entries": list(new_entries),
+            "prevLogIdx": verified_index,
+            "prevLogTerm": log.term_at(verified_index),
         },
         from_leader=True,
     )
 
 
-def _verified_commit(view: View, append: Append, verified: int) -> int:
-    return min(append.commit_index, verified) if "commit-only-verified" in view.rules else append.commit_index
+def _verified_commit(view: View, append: Append, verified_index: int) -> int:
+    return min(append.commit_index, verified_index) if "commit-only-verified" in view.rules else append.commit_index
 
 
-def _as_it_came(append: Append) -> Verdict:
+def _pass_unguarded(append: Append) -> Verdict:
     """Passes an Append on unguarded, so that PySyncObj truncates everything after `previous_index`."""
     message = {
         "type": "append_entries",
@@ -262,12 +262,12 @@ def _as_it_came(append: Append) -> Verdict:
     return Verdict(deliver=message, from_leader=True)
 
 
-def _compare(log: Log, previous: int, entries: tuple[Entry, ...]) -> tuple[int, tuple[Entry, ...]]:
+def _compare(log: Log, previous_index: int, entries: tuple[Entry, ...]) -> tuple[int, tuple[Entry, ...]]:
     """Returns the newest index that equals the leader's log, and the entries that follow it."""
     count = 0
     while count < len(entries) and log.term_at(entries[count][1]) == entries[count][2]:
         count += 1
-    return (entries[count - 1][1] if count else previous), entries[count:]
+    return (entries[count - 1][1] if count else previous_index), entries[count:]
 
 
 def _mismatch(view: View, append: Append) -> Verdict:
@@ -278,16 +278,16 @@ def _mismatch(view: View, append: Append) -> Verdict:
             f"which has committed everything to {view.commit_index}: the cluster's state has forked"
         )
     if append.previous_index > log.last_index:
-        wanted = log.last_index + 1
+        next_index = log.last_index + 1
     else:
         # Skip all entries of the conflicting term at once, instead of one per message.
-        wanted = append.previous_index
+        next_index = append.previous_index
         term = log.term_at(append.previous_index)
-        while wanted - 1 > view.commit_index and log.term_at(wanted - 1) == term:
-            wanted -= 1
+        while next_index - 1 > view.commit_index and log.term_at(next_index - 1) == term:
+            next_index -= 1
     return Verdict(
         deliver=_heartbeat(append.term, max(view.commit_index, _verified_commit(view, append, view.commit_index))),
-        replies=(AppendReply(append.term, wanted, False, True, append.round, view.log_id),),
+        replies=(AppendReply(append.term, next_index, False, True, append.round, view.log_id),),
         from_leader=True,
     )
 

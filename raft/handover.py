@@ -1,6 +1,6 @@
 """Passes changes, answers and status from the Raft thread to the main thread, in order.
 
-The Raft thread ships after its turns, and one callback in the main thread takes all that has accumulated. Objects are
+The Raft thread calls `ship` after its turns, and one callback in the main thread takes all that is queued. Objects are
 immutable and shared. If the main thread falls behind, one copy of the store's tables replaces the queued changes, which
 bounds the queue.
 """
@@ -47,46 +47,46 @@ class Handover:
     def __init__(self, store: Store, changes_max: int, notify: Callable[[], None]) -> None:
         self._store = store
         self._changes_max = changes_max
-        self._told = notify
+        self._notify = notify
         self._token = trio.lowlevel.current_trio_token()
         self._lock = threading.Lock()
-        self._parcel: _PendingChanges | None = None
+        self._pending: _PendingChanges | None = None
 
     def ship(
         self, source: Store, batches: Sequence[ChangeBatch], answers: Sequence[Answer], whole: bool = False
     ) -> None:
         """Queues a turn's changes and answers. With `whole`, queues all of `source` instead of the changes."""
         with self._lock:
-            first = self._parcel is None
-            parcel = self._parcel = self._parcel or _PendingChanges()
-            added = sum(len(batch.changes) for batch in batches)
-            if whole or parcel.change_count + added > self._changes_max:
-                parcel.listing = (source.revision, source.tables())
-                parcel.batches.clear()
-                parcel.change_count = 0
+            was_empty = self._pending is None
+            pending = self._pending = self._pending or _PendingChanges()
+            added_count = sum(len(batch.changes) for batch in batches)
+            if whole or pending.change_count + added_count > self._changes_max:
+                pending.listing = (source.revision, source.tables())
+                pending.batches.clear()
+                pending.change_count = 0
             else:
-                parcel.batches.extend(batches)
-                parcel.change_count += added
-            parcel.answers.extend(answers)
-        if first:
+                pending.batches.extend(batches)
+                pending.change_count += added_count
+            pending.answers.extend(answers)
+        if was_empty:
             try:
-                self._token.run_sync_soon(self._take)
+                self._token.run_sync_soon(self._deliver)
             except trio.RunFinishedError:
                 return  # the daemon has gone; nobody waits any more
 
-    def _take(self) -> None:
+    def _deliver(self) -> None:
         with self._lock:
-            parcel = self._parcel
-            self._parcel = None
-        if parcel is None:
+            pending = self._pending
+            self._pending = None
+        if pending is None:
             return
-        if parcel.listing is not None:
-            revision, tables = parcel.listing
+        if pending.listing is not None:
+            revision, tables = pending.listing
             self._store.take_over(tables, (), revision)
-        for batch in parcel.batches:
+        for batch in pending.batches:
             self._store.absorb(batch.changes, batch.revision)
-        for ticket, outcome in parcel.answers:
+        for ticket, outcome in pending.answers:
             assert isinstance(ticket, Ticket)
             ticket.outcome = outcome
             ticket.answered.set()
-        self._told()
+        self._notify()

@@ -37,7 +37,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         """Loads the log, and raises MemberFault if it is damaged. `membership` has the voters of the stored state."""
         self._database = database
         self._rules = rules
-        # (index, voters): what was in force from which entry on; the last is in force now.
+        # (index, voters) pairs: the voters that apply from that entry on. The last pair is the current membership.
         self._memberships: list[tuple[int, tuple[Peer, ...]]] = [(0, membership)]
         self._entries: list[Entry] = []
         self._bytes = 0
@@ -48,8 +48,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self._stored_commit = self._storing_commit = -COMMITS_UNSTORED_MAX  # nothing is stored
         self.log_id = 0  # fixed for the life of the file, to tell this log from a replacement
         self._log_id_stored = False
-        self._stored_from = 1  # entries on disk: from this index ...
-        self._stored_to = 0  # ... to this one, equal to those in memory
+        self._stored_from = 1  # the index of the first entry on disk
+        self._stored_to = 0  # the entries on disk match those in memory up to this index
         self._truncated = False  # the disk still holds entries that were removed
         try:
             self._load()
@@ -101,7 +101,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         pass
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        # Not worth a write by itself: a restart learns it again from the leader.
+        # This alone is not worth a write: after a restart, the member learns it again from the leader.
         self._commit_index = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
@@ -200,14 +200,14 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
                 "delete from raft_log where log_index > ? or log_index < ?",
                 (self._stored_to, self._stored_from),
             )
-        first = max(self._stored_to + 1, self.first_index)
+        first_unstored = max(self._stored_to + 1, self.first_index)
         insert_rows(
             self._database,
             "insert or replace into raft_log values",
             "(?, ?, ?, ?)",
             [
                 (index, term, command, entry_checksum(index, term, command))
-                for command, index, term in self._entries[first - self.first_index :]
+                for command, index, term in self._entries[first_unstored - self.first_index :]
             ],
         )
         if self._stored_from < self.first_index:
@@ -215,13 +215,13 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         if not self._log_id_stored:
             row = (self.log_id, checksum(self.log_id))
             self._database.execute("insert or replace into raft_identity values (1, ?, ?)", row)
-        commit = min(self._commit_index, self.last_index)
-        commit_due = commit >= self._stored_commit + (1 if with_commit else COMMITS_UNSTORED_MAX)
+        commit_index = min(self._commit_index, self.last_index)
+        commit_due = commit_index >= self._stored_commit + (1 if with_commit else COMMITS_UNSTORED_MAX)
         if self._state_dirty or self._truncated or commit_due:
-            self._storing_commit = commit
+            self._storing_commit = commit_index
             self._database.execute(
                 "insert or replace into raft_state values (1, ?, ?, ?, ?)",
-                (self._term, self._voted_for, commit, checksum(self._term, self._voted_for, commit)),
+                (self._term, self._voted_for, commit_index, checksum(self._term, self._voted_for, commit_index)),
             )
 
     def flushed(self) -> None:

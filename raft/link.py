@@ -22,8 +22,8 @@ from raft.settings import RaftSettings
 
 log = logging.getLogger(__name__)
 
-READ_BYTES = 16384  # of a full TLS record (RFC 8446, 5.1)
-SEND_BYTES = 256 * 1024  # frames joined into one TLS write
+READ_BYTES = 16384  # the size of a full TLS record (RFC 8446, 5.1)
+SEND_BYTES = 256 * 1024  # frames are joined into TLS writes of about this size
 KEEPALIVE_IDLE_SECONDS = 5
 KEEPALIVE_INTERVAL_SECONDS = 2
 KEEPALIVE_PROBES = 3
@@ -50,8 +50,8 @@ class TlsConnection:
 
     def __init__(self, connection: ssl.SSLSocket) -> None:
         self._connection = connection
-        self._waiting: deque[bytes] = deque()
-        self._begun = b""  # an unfinished write, which TLS requires to be retried with the same bytes
+        self._send_queue: deque[bytes] = deque()
+        self._unfinished_write = b""  # an unfinished write, which TLS requires to be retried with the same bytes
         self.waiting_bytes = 0
 
     def certificate_der(self) -> bytes:
@@ -67,20 +67,20 @@ class TlsConnection:
 
     def queue(self, content: bytes) -> None:
         """Queues bytes for `push` to send."""
-        self._waiting.append(content)
+        self._send_queue.append(content)
         self.waiting_bytes += len(content)
 
     def push(self) -> bool:
         """Sends as much as possible without blocking. Returns whether the queue is empty."""
-        while self._begun or self._waiting:
-            if not self._begun:
-                self._begun = self._take()
+        while self._unfinished_write or self._send_queue:
+            if not self._unfinished_write:
+                self._unfinished_write = self._next_write()
             try:
-                self._connection.send(self._begun)
+                self._connection.send(self._unfinished_write)
             except ssl.SSLWantWriteError:
                 return False
-            self.waiting_bytes -= len(self._begun)
-            self._begun = b""
+            self.waiting_bytes -= len(self._unfinished_write)
+            self._unfinished_write = b""
         return True
 
     async def drain(self) -> None:
@@ -104,10 +104,10 @@ class TlsConnection:
             return b""
 
     async def receive(self) -> bytes:
-        """Waits until `read` has something."""
-        while (arrived := self.read()) is None:
+        """Waits until `read` returns bytes, and returns them."""
+        while (record := self.read()) is None:
             await trio.lowlevel.wait_readable(self._connection)
-        return arrived
+        return record
 
     def close(self) -> None:
         """Closes the socket without a TLS shutdown. Waiting tasks get trio.ClosedResourceError. Safe to repeat."""
@@ -115,32 +115,32 @@ class TlsConnection:
             trio.lowlevel.notify_closing(self._connection)
             self._connection.close()
 
-    def _take(self) -> bytes:
-        taken = [self._waiting.popleft()]
-        size = len(taken[0])
-        while self._waiting and size + len(self._waiting[0]) <= SEND_BYTES:
-            taken.append(self._waiting.popleft())
-            size += len(taken[-1])
-        return b"".join(taken) if len(taken) > 1 else taken[0]
+    def _next_write(self) -> bytes:
+        frames = [self._send_queue.popleft()]
+        size = len(frames[0])
+        while self._send_queue and size + len(self._send_queue[0]) <= SEND_BYTES:
+            frames.append(self._send_queue.popleft())
+            size += len(frames[-1])
+        return b"".join(frames) if len(frames) > 1 else frames[0]
 
 
 async def tls_handshake(
-    plain: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool
+    stream: trio.SocketStream, context: ssl.SSLContext, settings: RaftSettings, server_side: bool
 ) -> TlsConnection:
     """Takes over a TCP connection and performs the TLS handshake. The caller sets the timeout.
 
     On failure, closes the connection and raises OSError, which includes ssl.SSLError.
     """
-    _tune_socket(plain, settings)
-    raw = socket.socket(fileno=plain.socket.detach())
+    _tune_socket(stream, settings)
+    raw_socket = socket.socket(fileno=stream.socket.detach())
     try:
-        raw.setblocking(False)
-        connection = context.wrap_socket(raw, server_side=server_side, do_handshake_on_connect=False)
+        raw_socket.setblocking(False)
+        connection = context.wrap_socket(raw_socket, server_side=server_side, do_handshake_on_connect=False)
     except BaseException as error:
-        raw.close()
-        _close_unfinished(error)
+        raw_socket.close()
+        _close_leaked_socket(error)
         raise
-    line = TlsConnection(connection)
+    tls_connection = TlsConnection(connection)
     try:
         while True:
             try:
@@ -150,20 +150,20 @@ async def tls_handshake(
             except ssl.SSLWantWriteError:
                 await trio.lowlevel.wait_writable(connection)
             else:
-                return line
+                return tls_connection
     except BaseException:
-        line.close()
+        tls_connection.close()
         raise
 
 
-def _close_unfinished(error: BaseException) -> None:
+def _close_leaked_socket(error: BaseException) -> None:
     """Closes the socket that a failed `wrap_socket` leaks after a connection reset (CPython gh-113280).
 
     Only the traceback still refers to that socket.
     """
     for frame, _ in traceback.walk_tb(error.__traceback__):
-        if isinstance(unfinished := frame.f_locals.get("self"), ssl.SSLSocket):
-            unfinished.close()
+        if isinstance(leaked_socket := frame.f_locals.get("self"), ssl.SSLSocket):
+            leaked_socket.close()
 
 
 def _tune_socket(stream: trio.SocketStream, settings: RaftSettings) -> None:
@@ -184,41 +184,44 @@ class Frames:
         self._pieces: list[bytes] = []
         self._missing_bytes = LENGTH_BYTES
 
-    def add(self, arrived: bytes) -> list[bytes]:
+    def add(self, data: bytes) -> list[bytes]:
         """Returns the contents of the frames that these bytes complete. Raises ValueError for an invalid length."""
-        self._pieces.append(arrived)
-        self._missing_bytes -= len(arrived)
+        self._pieces.append(data)
+        self._missing_bytes -= len(data)
         if self._missing_bytes > 0:
             return []
         content = b"".join(self._pieces)
-        taken, position = self._cut(content)
+        frames, position = self._split(content)
         rest = content[position:]
-        self._pieces, self._missing_bytes = [rest] if rest else [], self._wanted(rest) - len(rest)
-        return taken
+        self._missing_bytes = self._needed_bytes(rest) - len(rest)
+        self._pieces = [rest] if rest else []
+        return frames
 
-    def _cut(self, content: bytes) -> tuple[list[bytes], int]:
-        taken: list[bytes] = []
+    def _split(self, content: bytes) -> tuple[list[bytes], int]:
+        """Returns the contents of the complete frames, and the offset at which the rest begins."""
+        frames: list[bytes] = []
         position = 0
         size = len(content)
         while size - position >= LENGTH_BYTES:
-            begin = position + LENGTH_BYTES
-            end = begin + length_of(content[position:begin], self._frame_bytes_max)
+            start = position + LENGTH_BYTES
+            end = start + length_of(content[position:start], self._frame_bytes_max)
             if size < end:
                 break
-            taken.append(content[begin:end])
+            frames.append(content[start:end])
             position = end
-        return taken, position
+        return frames, position
 
-    def _wanted(self, content: bytes) -> int:
+    def _needed_bytes(self, content: bytes) -> int:
+        """Returns the full size of the frame that `content` begins, or of its length prefix if that is incomplete."""
         if len(content) < LENGTH_BYTES:
             return LENGTH_BYTES
         return LENGTH_BYTES + length_of(content[:LENGTH_BYTES], self._frame_bytes_max)
 
 
 @contextlib.contextmanager
-def closing(line: TlsConnection) -> Iterator[TlsConnection]:
+def closing(connection: TlsConnection) -> Iterator[TlsConnection]:
     """Closes the socket on exit, without a TLS shutdown."""
     try:
-        yield line
+        yield connection
     finally:
-        line.close()
+        connection.close()

@@ -56,7 +56,7 @@ __all__ = [
     "Unavailable",
 ]
 
-CHANGE_SLACK_MS = 2000
+CHANGE_SLACK_MS = 2000  # added to the Raft thread's own time limit for a membership change
 TIMEOUT_SECONDS_COARSE = 1.0  # timeouts of at least this length may fire LATE_STEP_SECONDS late
 LATE_STEP_SECONDS = 0.1
 LATE_MS_MAX = 5000  # with several voters, a member that has had no turn for this long reports no quorum
@@ -70,8 +70,8 @@ class Member:
     ) -> None:
         """Takes the members' known addresses as `peers`, which may include this member.
 
-        A host that is to vote starts as a learner, which never campaigns, and gets its vote from the leader
-        (`add_voter` there). Only the first member of a new cluster has `settings.bootstrap`.
+        A future voter starts as a learner, which never campaigns, until `add_voter` is called on the leader. Only the
+        first member of a new cluster has `settings.bootstrap`.
         """
         self.settings = settings
         self.store = Store()
@@ -80,8 +80,8 @@ class Member:
         self._system = system or System()
         self._worker: Worker | None = None
         self._waiting: set[Ticket] = set()
-        self._told = trio.lowlevel.ParkingLot()
-        self._asked = trio.lowlevel.ParkingLot()
+        self._status_waiters = trio.lowlevel.ParkingLot()  # tasks that wait for a status change
+        self._request_waiters = trio.lowlevel.ParkingLot()  # `_expire_timeouts` waits here while there are no requests
 
     # ---- running ------------------------------------------------------------------------------
 
@@ -93,17 +93,17 @@ class Member:
         loaded = trio.Event()
         token = trio.lowlevel.current_trio_token()
 
-        def started() -> None:
+        def on_started() -> None:
             if not loaded.is_set():
                 token.run_sync_soon(loaded.set, idempotent=True)
 
-        handover = Handover(self.store, self.settings.handover_changes_max, self._tell)
-        worker = self._worker = Worker(self.settings, self._peers, self._tls, self._system, handover, started)
+        handover = Handover(self.store, self.settings.handover_changes_max, self._notify)
+        worker = self._worker = Worker(self.settings, self._peers, self._tls, self._system, handover, on_started)
         try:
             async with trio.open_nursery() as nursery:
                 # `worker.stop` ends the thread, so its database is closed before this returns.
                 nursery.start_soon(self._system.run_thread, worker.run)
-                nursery.start_soon(self._end_late)
+                nursery.start_soon(self._expire_timeouts)
                 try:
                     await loaded.wait()
                     task_status.started()
@@ -115,7 +115,7 @@ class Member:
             for ticket in self._waiting:
                 ticket.outcome = Ambiguous("this host's daemon is stopping")
                 ticket.answered.set()
-            self._tell()
+            self._notify()
 
     # ---- writing and reading ------------------------------------------------------------------
 
@@ -138,8 +138,8 @@ class Member:
                 message=f"the change has {len(command)} bytes, "
                 f"at most {self.settings.transaction_bytes_max} are allowed: make it smaller",
             )
-        late = Ambiguous(f"not committed within {timeout_s:g} s: retry with the same request id")
-        outcome = await self._ask(lambda ticket: Propose(ticket, command), timeout_s, late)
+        timeout_error = Ambiguous(f"not committed within {timeout_s:g} s: retry with the same request id")
+        outcome = await self._request(lambda ticket: Propose(ticket, command), timeout_s, timeout_error)
         assert isinstance(outcome, TransactionResult)
         return outcome
 
@@ -150,8 +150,8 @@ class Member:
         """
         if not transactions:
             return []
-        late = Ambiguous(f"not committed within {timeout_s:g} s: retry with the same request id")
-        tickets = self._tickets(len(transactions), timeout_s, late)
+        timeout_error = Ambiguous(f"not committed within {timeout_s:g} s: retry with the same request id")
+        tickets = self._new_tickets(len(transactions), timeout_s, timeout_error)
         self._send(ProposeChain(tickets, tuple(transactions)))
         return [Proposal(ticket, self._waiting) for ticket in tickets]
 
@@ -160,33 +160,33 @@ class Member:
 
         Raises NotLeader, or Unavailable if no majority confirms the leadership in time.
         """
-        late = Unavailable(f"no majority of the voters confirmed within {timeout_s:g} s that this host leads")
-        await self._ask(ReadBarrier, timeout_s, late)
+        timeout_error = Unavailable(f"no majority of the voters confirmed within {timeout_s:g} s that this host leads")
+        await self._request(ReadBarrier, timeout_s, timeout_error)
 
-    # ---- who votes ----------------------------------------------------------------------------
+    # ---- membership ---------------------------------------------------------------------------
 
     async def add_voter(self, peer: Peer) -> None:
         """Promotes a running learner once it has caught up, or updates a voter's address.
 
         Raises NotLeader, Ambiguous, or Refused if the peer is unreachable or another change is in progress.
         """
-        await self._change(lambda ticket: AddVoter(ticket, peer), CATCH_UP_MS_MAX)
+        await self._request_change(lambda ticket: AddVoter(ticket, peer), CATCH_UP_MS_MAX)
 
     async def remove_voter(self, node_id: str) -> None:
         """Removes a voter. Raises NotLeader, or Refused for the leader itself or if no majority would be up."""
-        await self._change(lambda ticket: RemoveVoter(ticket, node_id), CATCH_UP_MS_MAX)
+        await self._request_change(lambda ticket: RemoveVoter(ticket, node_id), CATCH_UP_MS_MAX)
 
     async def follow(self, peer: Peer, wanted: bool) -> None:
         """Starts or stops replicating to a non-voter, so that it learns the current state. Raises NotLeader."""
-        await self._change(lambda ticket: Follow(ticket, peer, wanted), 0)
+        await self._request_change(lambda ticket: Follow(ticket, peer, wanted), 0)
 
     async def transfer_leadership(self, node_id: str) -> None:
         """Asks another voter to lead, and waits until this one has stepped down. Raises NotLeader or Refused."""
-        await self._change(lambda ticket: HandOver(ticket, node_id), HAND_OVER_MS_MAX)
+        await self._request_change(lambda ticket: HandOver(ticket, node_id), HAND_OVER_MS_MAX)
 
     def update_peer_address(self, peer: Peer) -> None:
         """Records a member's address. Call it for every possible voter, because unknown nodes cannot connect."""
-        self._peers = [known for known in self._peers if known.node_id != peer.node_id] + [peer]
+        self._peers = [other_peer for other_peer in self._peers if other_peer.node_id != peer.node_id] + [peer]
         if self._worker is not None and peer.node_id != self.settings.node_id:
             self._worker.set_address(peer)
 
@@ -197,7 +197,7 @@ class Member:
 
     def forget_peer(self, node_id: str) -> None:
         """Stops accepting messages from a removed node, unless the log still gives it a vote."""
-        self._peers = [known for known in self._peers if known.node_id != node_id]
+        self._peers = [peer for peer in self._peers if peer.node_id != node_id]
         if self._worker is not None:
             self._worker.forget_peer(node_id)
 
@@ -210,17 +210,17 @@ class Member:
     def status(self) -> RaftStatus:
         if self._worker is None:
             return RaftStatus()
-        seen = self._worker.seen
+        state = self._worker.seen
         now = clock.monotonic_s()
-        stuck = len(seen.voters) > 1 and now - seen.at > LATE_MS_MAX / 1000
+        is_stalled = len(state.voters) > 1 and now - state.at > LATE_MS_MAX / 1000
         return RaftStatus(
-            role=seen.role,
-            term=seen.term,
-            leader_id=seen.leader_id,
-            commit_index=seen.commit_index,
-            applied_revision=seen.applied_revision,
-            quorum=seen.quorum and not stuck,
-            voters=seen.voters,
+            role=state.role,
+            term=state.term,
+            leader_id=state.leader_id,
+            commit_index=state.commit_index,
+            applied_revision=state.applied_revision,
+            quorum=state.quorum and not is_stalled,
+            voters=state.voters,
             peers=tuple(
                 PeerStatus(
                     peer.node_id,
@@ -228,40 +228,40 @@ class Member:
                     peer.lag_entries,
                     peer.connected,
                 )
-                for peer in seen.peers
+                for peer in state.peers
             ),
-            last_leader_heard=seen.leader_heard_at,
-            lost_logs=seen.lost_logs,
-            error=seen.error,
-            disk_full=seen.disk_full,
-            damaged=seen.damaged,
+            last_leader_heard=state.leader_heard_at,
+            lost_logs=state.lost_logs,
+            error=state.error,
+            disk_full=state.disk_full,
+            damaged=state.damaged,
         )
 
     def stalled_s(self) -> float:
         """Returns the seconds since the last turn, or 0 if none is due (after a fault, or without other voters)."""
-        if self._worker is None or len((seen := self._worker.seen).voters) <= 1:
+        if self._worker is None or len((state := self._worker.seen).voters) <= 1:
             return 0.0
-        return clock.monotonic_s() - seen.at
+        return clock.monotonic_s() - state.at
 
     def role_changes(self) -> AsyncIterator[RaftStatus]:
         """Yields the current status, and again whenever the role, term, leader, quorum, voters or error change.
 
         A slow reader sees only the newest status. The iterator never ends, and needs no cleanup.
         """
-        return _RoleChanges(self.status, self._told)
+        return _RoleChanges(self.status, self._status_waiters)
 
-    # ---- asking the raft thread ---------------------------------------------------------------
+    # ---- requests to the Raft thread ----------------------------------------------------------
 
-    async def _change(self, make: Callable[[Ticket], Request], limit_ms: int) -> None:
-        late = Ambiguous("the change did not end in time: look who votes and who leads, then try again")
-        await self._ask(make, (limit_ms + CHANGE_SLACK_MS) / 1000, late)
+    async def _request_change(self, make_request: Callable[[Ticket], Request], limit_ms: int) -> None:
+        timeout_error = Ambiguous("the change did not end in time: look who votes and who leads, then try again")
+        await self._request(make_request, (limit_ms + CHANGE_SLACK_MS) / 1000, timeout_error)
 
-    async def _ask(
-        self, make: Callable[[Ticket], Request], timeout_s: float, late: NotServed
+    async def _request(
+        self, make_request: Callable[[Ticket], Request], timeout_s: float, timeout_error: NotServed
     ) -> TransactionResult | None:
-        (ticket,) = self._tickets(1, timeout_s, late)
+        (ticket,) = self._new_tickets(1, timeout_s, timeout_error)
         try:
-            self._send(make(ticket))
+            self._send(make_request(ticket))
             if timeout_s >= TIMEOUT_SECONDS_COARSE:
                 await ticket.answered.wait()
             elif timeout_s > 0:  # with a zero timeout, submit without waiting
@@ -270,10 +270,10 @@ class Member:
         finally:
             self._waiting.discard(ticket)
         if not ticket.answered.is_set():
-            raise late
+            raise timeout_error
         return _ticket_outcome(ticket)
 
-    def _tickets(self, count: int, timeout_s: float, late: NotServed) -> tuple[Ticket, ...]:
+    def _new_tickets(self, count: int, timeout_s: float, timeout_error: NotServed) -> tuple[Ticket, ...]:
         worker = self._worker
         if worker is None or worker.seen.role == "stopped":
             error = worker.seen.error if worker is not None else ""
@@ -281,21 +281,21 @@ class Member:
         if len(self._waiting) >= 2 * self.settings.proposals_waiting_max:
             raise Unavailable(f"{len(self._waiting)} requests wait already: try again in a moment")
         deadline = trio.current_time() + timeout_s
-        tickets = tuple(Ticket(deadline, late) for _ in range(count))
+        tickets = tuple(Ticket(deadline, timeout_error) for _ in range(count))
         self._waiting.update(tickets)
-        self._asked.unpark_all()
+        self._request_waiters.unpark_all()
         return tickets
 
     def _send(self, request: Asked) -> None:
-        assert self._worker is not None  # `_tickets` has just checked it, with no checkpoint since
+        assert self._worker is not None  # `_new_tickets` has just checked it, with no checkpoint since
         self._worker.requests.append(request)
         self._worker.wake()
 
-    async def _end_late(self) -> None:
+    async def _expire_timeouts(self) -> None:
         """Expires long timeouts in batches, because a timer per request would double the cost of a request here."""
         while True:
             while not self._waiting:
-                await self._asked.park()
+                await self._request_waiters.park()
             await trio.sleep(LATE_STEP_SECONDS)
             now = trio.current_time()
             for ticket in self._waiting:
@@ -303,14 +303,15 @@ class Member:
                     ticket.outcome = ticket.late
                     ticket.answered.set()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
+        """Wakes the tasks that watch the status, and fails the waiting requests if consensus has stopped."""
         worker = self._worker
         if worker is not None and worker.seen.role == "stopped" and worker.seen.error:
             for ticket in self._waiting:
                 if not ticket.answered.is_set():
                     ticket.outcome = Ambiguous(f"consensus stopped on this host: {worker.seen.error}")
                     ticket.answered.set()
-        self._told.unpark_all()
+        self._status_waiters.unpark_all()
 
 
 class Proposal:
@@ -341,15 +342,15 @@ def _ticket_outcome(ticket: Ticket) -> TransactionResult | None:
 class _RoleChanges:
     def __init__(self, status: Callable[[], RaftStatus], waiters: trio.lowlevel.ParkingLot) -> None:
         self._status = status
-        self._told = waiters
-        self._shown: tuple[object, ...] | None = None
+        self._status_waiters = waiters
+        self._last_summary: tuple[object, ...] | None = None
 
     def __aiter__(self) -> _RoleChanges:
         return self
 
     async def __anext__(self) -> RaftStatus:
         await trio.lowlevel.checkpoint()
-        while (status := self._status()).gist() == self._shown:
-            await self._told.park()
-        self._shown = status.gist()
+        while (status := self._status()).gist() == self._last_summary:
+            await self._status_waiters.park()
+        self._last_summary = status.gist()
         return status

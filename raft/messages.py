@@ -12,14 +12,14 @@ from raft.entry import Entry
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """Requests a vote, or a pre-vote if `rehearsal` is set. `handed_over`: the leader asked for this election."""
+    """Requests a vote, or a pre-vote if `rehearsal` is set. `handed_over` means that the leader asked for it."""
 
     term: int
     last_log_index: int
     last_log_term: int
     rehearsal: bool = False
     handed_over: bool = False
-    log_id: int = 0  # the receiver's log to which its vote is tied; 0 matches any
+    log_id: int = 0  # the id of the log to which the receiver's vote is tied; 0 matches any
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +49,9 @@ class AppendReply:
     term: int
     next_index: int
     success: bool
-    reset: bool
+    reset: bool  # the leader must rewind and send again from `next_index`
     round: int = 0
-    log_id: int = 0  # the sender's; 0 from builds without log ids
+    log_id: int = 0  # the id of the sender's log; 0 from builds without log ids
 
 
 @dataclass(frozen=True, slots=True)

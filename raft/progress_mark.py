@@ -20,14 +20,14 @@ from raft.errors import StateDamaged
 from raft.journal import Journal
 
 SUFFIX = "-mark"
-INTERVAL_S = 0.5  # between writes within a term; shorter than the table flush delay, so that turn updates the mark
+INTERVAL_S = 0.5  # between writes within a term; below the table flush delay, so a turn that flushes updates the mark
 _MARK = struct.Struct(">QQQI")  # log id, term, committed index, checksum
 
 
 class ProgressMark:
     def __init__(self, database: Path) -> None:
         self._path = database.with_name(database.name + SUFFIX)
-        self._noted = (0, 0, 0)
+        self._last_mark = (0, 0, 0)
         self._due_s = -math.inf
 
     def check(self, journal: Journal) -> None:
@@ -36,8 +36,8 @@ class ProgressMark:
             log_id, term, index, crc = _MARK.unpack_from(self._path.read_bytes())
         except (OSError, struct.error):
             return
-        behind = journal.getCurrentTerm() < term or journal.last_index < index
-        if behind and log_id == journal.log_id and crc == checksum(log_id, term, index):
+        is_behind = journal.getCurrentTerm() < term or journal.last_index < index
+        if is_behind and log_id == journal.log_id and crc == checksum(log_id, term, index):
             raise StateDamaged(
                 f"the stored state is damaged: it ends at entry {journal.last_index} in term "
                 f"{journal.getCurrentTerm()}, and had reached entry {index} in term {term}"
@@ -46,12 +46,12 @@ class ProgressMark:
     def note(self, journal: Journal, now_s: float) -> None:
         """Updates the mark if that is due. Call it between turns."""
         term = journal.getCurrentTerm()
-        if journal.promises_dirty or (now_s < self._due_s and term == self._noted[1]):
+        if journal.promises_dirty or (now_s < self._due_s and term == self._last_mark[1]):
             return
         mark = journal.log_id, term, min(journal.getRaftCommitIndex(), journal.durable_index)
-        if mark == self._noted:
+        if mark == self._last_mark:
             return
-        self._noted = mark
+        self._last_mark = mark
         self._due_s = now_s + INTERVAL_S
         with contextlib.suppress(OSError):  # the mark is allowed to lag
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -15,7 +15,7 @@ import trio
 
 from proto.process import clock
 
-STAY_SECONDS_MAX = 0.02  # until trio's other tasks run again
+STAY_SECONDS_MAX = 0.02  # the longest that this loop keeps trio's other tasks from running
 
 
 class Waker:
@@ -23,7 +23,7 @@ class Waker:
 
     def __init__(self) -> None:
         self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        weakref.finalize(self, os.close, self._descriptor)  # no earlier: it may be rung after its listener has ended
+        weakref.finalize(self, os.close, self._descriptor)  # not sooner: `ring` may be called after the listener ends
 
     def fileno(self) -> int:
         return self._descriptor
@@ -40,7 +40,7 @@ class Readiness:
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
-        self._calls: dict[int, Callable[[], None]] = {}
+        self._callbacks: dict[int, Callable[[], None]] = {}
 
     def close(self) -> None:
         self._epoll.close()
@@ -53,7 +53,7 @@ class Readiness:
         def end() -> None:
             if not ended.is_set():
                 ended.set()
-                del self._calls[descriptor]
+                del self._callbacks[descriptor]
                 self._epoll.unregister(descriptor)
 
         def call() -> None:
@@ -65,7 +65,7 @@ class Readiness:
             end()
 
         self._epoll.register(descriptor, select.EPOLLIN)
-        self._calls[descriptor] = call
+        self._callbacks[descriptor] = call
         try:
             await ended.wait()
         finally:
@@ -80,9 +80,9 @@ class Readiness:
         """
         while True:
             await trio.lowlevel.wait_readable(self._epoll)
-            latest = clock.monotonic_s() + STAY_SECONDS_MAX
-            wait = 0.0
-            while wait >= 0:
-                for descriptor, _ in self._epoll.poll(wait, len(self._calls) + 1):
-                    self._calls[descriptor]()
-                wait = min(stay_until(), latest) - clock.monotonic_s()
+            deadline = clock.monotonic_s() + STAY_SECONDS_MAX
+            timeout_s = 0.0
+            while timeout_s >= 0:
+                for descriptor, _ in self._epoll.poll(timeout_s, len(self._callbacks) + 1):
+                    self._callbacks[descriptor]()
+                timeout_s = min(stay_until(), deadline) - clock.monotonic_s()

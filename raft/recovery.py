@@ -48,7 +48,7 @@ class StoredMember:
     membership: tuple[Peer, ...]
     term: int
     last_index: int
-    commit_index: int  # known to be committed when it was last written
+    commit_index: int  # the last entry known to be committed when the state was written
 
     @property
     def unconfirmed_entries(self) -> int:
@@ -74,12 +74,12 @@ def read_member(state_folder: Path) -> StoredMember:
         memory.close()
 
 
-def keep_copy(state_folder: Path, into: Path) -> None:
+def keep_copy(state_folder: Path, destination: Path) -> None:
     """Copies the member's database into a new folder. Raises MemberFault or OSError."""
-    into.mkdir(mode=0o700, parents=True)
+    destination.mkdir(mode=0o700, parents=True)
     try:
         source = sqlite3.connect(f"{(state_folder / FILE_NAME).absolute().as_uri()}?mode=ro", uri=True)
-        copy = open_database(into / FILE_NAME)
+        copy = open_database(destination / FILE_NAME)
         try:
             source.backup(copy)
         finally:
@@ -87,12 +87,12 @@ def keep_copy(state_folder: Path, into: Path) -> None:
             source.close()
     except sqlite3.Error as error:
         raise MemberFault(f"the cluster's state in {state_folder} cannot be copied: {error}") from error
-    durable.sync_tree(into)
-    durable.sync(into.parent)
+    durable.sync_tree(destination)
+    durable.sync(destination.parent)
 
 
-def start_new_log(state_folder: Path, me: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:
-    """Atomically makes `store` the base of a new log whose only voter is `me`.
+def start_new_log(state_folder: Path, voter: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:
+    """Atomically makes `store` the base of a new log whose only voter is `voter`.
 
     `last_index` and `term` are the highest known values of the old log. No member may be running in `state_folder`.
     Raises MemberFault if the write fails.
@@ -102,14 +102,14 @@ def start_new_log(state_folder: Path, me: Peer, store: Store, last_index: int, t
     try:
         state_file = StateFile(database)
         journal = Journal(database)
-        me = replace(me, log_id=journal.log_id)
+        voter = replace(voter, log_id=journal.log_id)
         term = max(term + TERM_STEP, journal.getCurrentTerm() + TERM_STEP, now_unix_ms // 1000)
-        journal.setCurrentTerm(term, me.node_id)
-        journal.restart(index, term, (me,))
+        journal.setCurrentTerm(term, voter.node_id)
+        journal.restart(index, term, (voter,))
         database.execute("begin immediate")
         try:
             journal.flush()
-            state_file.replace(store, Applied(index, term, (me,)))
+            state_file.replace(store, Applied(index, term, (voter,)))
             database.execute("commit")
         except sqlite3.Error:
             if database.in_transaction:

@@ -8,7 +8,7 @@ from collections import OrderedDict
 log = logging.getLogger(__name__)
 
 REPEAT_S_MIN = 60.0  # between log lines for the same refusal
-REMEMBERED_MAX = 256  # (who, why) pairs; the least recent is evicted
+REMEMBERED_MAX = 256  # (peer, reason) pairs; the least recent is evicted
 LINES_MINUTE_MAX = 20  # across all refusals, since there can be many addresses
 TEXT_CHARACTERS_MAX = 200
 
@@ -17,49 +17,50 @@ class Refusals:
     """Counts and logs refused connections in the Raft thread."""
 
     def __init__(self) -> None:
-        self._said: OrderedDict[tuple[str, str], tuple[float, int]] = OrderedDict()  # -> (last logged, repeats since)
-        self._minute = float("-inf")
-        self._lines = 0
+        # (peer, reason) -> (when it was last logged, repeats since then)
+        self._said: OrderedDict[tuple[str, str], tuple[float, int]] = OrderedDict()
+        self._minute_start = float("-inf")
+        self._line_count = 0
 
-    def note(self, who: str, why: str, now: float) -> bool:
+    def note(self, peer: str, reason: str, now: float) -> bool:
         """Counts a refusal of a node id or address, and returns whether it was logged. `now` is monotonic seconds."""
-        key = (who[:TEXT_CHARACTERS_MAX], why[:TEXT_CHARACTERS_MAX])
-        logged_at, times = self._said.pop(key, (float("-inf"), 0))
-        should_log = now - logged_at >= REPEAT_S_MIN and self._line_free(now)
-        self._said[key] = (now, 0) if should_log else (logged_at, times + 1)
+        key = (peer[:TEXT_CHARACTERS_MAX], reason[:TEXT_CHARACTERS_MAX])
+        logged_at, repeats = self._said.pop(key, (float("-inf"), 0))
+        should_log = now - logged_at >= REPEAT_S_MIN and self._may_log(now)
+        self._said[key] = (now, 0) if should_log else (logged_at, repeats + 1)
         if len(self._said) > REMEMBERED_MAX:
             self._said.popitem(last=False)
         if should_log:
-            again = f" ({times} times more since it was last said)" if times else ""
-            log.warning("raft port: refused %s: %s%s", *key, again)
+            suffix = f" ({repeats} times more since it was last said)" if repeats else ""
+            log.warning("raft port: refused %s: %s%s", *key, suffix)
         return should_log
 
-    def _line_free(self, now: float) -> bool:
-        if now - self._minute >= 60.0:
-            self._minute = now
-            self._lines = 0
-        self._lines += 1
-        return self._lines <= LINES_MINUTE_MAX
+    def _may_log(self, now: float) -> bool:
+        if now - self._minute_start >= 60.0:
+            self._minute_start = now
+            self._line_count = 0
+        self._line_count += 1
+        return self._line_count <= LINES_MINUTE_MAX
 
 
 class Newcomers:
     """Limits unauthenticated connections per address, so that one address cannot crowd out the others."""
 
     def __init__(self, address_max: int) -> None:
-        self._open: dict[str, int] = {}
+        self._open_counts: dict[str, int] = {}
         self._address_max = address_max
 
     def enter(self, address: str) -> bool:
         """Admits a connection and returns True, unless the address is at its limit. Call `leave` if it was admitted."""
-        count = self._open.get(address, 0)
+        count = self._open_counts.get(address, 0)
         if count >= self._address_max:
             return False
-        self._open[address] = count + 1
+        self._open_counts[address] = count + 1
         return True
 
     def leave(self, address: str) -> None:
-        count = self._open[address] - 1
+        count = self._open_counts[address] - 1
         if count:
-            self._open[address] = count
+            self._open_counts[address] = count
         else:
-            del self._open[address]
+            del self._open_counts[address]

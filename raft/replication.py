@@ -30,7 +30,7 @@ class _Progress:
     sent_entries: int = 0
     snapshot: Outgoing | None = None
     snapshot_sent_at: float = 0.0
-    round: int = 0  # newest that it answered
+    round: int = 0  # the newest round that the member answered
     commit_sent: int = 0
 
 
@@ -53,15 +53,15 @@ class Replication:
         self._progress: dict[str, _Progress] = {}
         self._members: tuple[str, ...] = ()
         self._voters: list[str] = []  # the other voters, highest match index first
-        self._for_all = 0  # entries up to this index go to every member
-        self.round = 1  # stamped on every message; the answer to a newer one proves leadership since then
+        self._broadcast_index = 0  # entries up to this index go to every member
+        self.round = 1  # sent in every message; a reply to a round proves leadership after that round began
 
     def set_members(self, members: Iterable[str], voters: Container[str]) -> None:
         """Sets the other members, both voters and learners."""
         self._members = tuple(sorted(members))
         self._voters = [member for member in self._members if member in voters]
-        for gone in set(self._progress) - set(self._members):
-            del self._progress[gone]
+        for removed_member in set(self._progress) - set(self._members):
+            del self._progress[removed_member]
 
     def restart(self) -> None:
         """Resets all progress when this member becomes leader."""
@@ -86,15 +86,15 @@ class Replication:
         if reset:
             self._clear_sent(progress)
             self._algorithm.lower_match_index(member, next_index - 1)
-        matched = self._algorithm.match_index(member)
+        match_index = self._algorithm.match_index(member)
         self._voters.sort(key=self._algorithm.match_index, reverse=True)
-        while progress.sent and progress.sent[0][0] <= matched:
+        while progress.sent and progress.sent[0][0] <= match_index:
             _, size = progress.sent.popleft()
             progress.sent_bytes -= size
-        progress.sent_entries = max(progress.sent[-1][0] - matched, 0) if progress.sent else 0
-        if progress.snapshot is not None and matched >= progress.snapshot.index:
+        progress.sent_entries = max(progress.sent[-1][0] - match_index, 0) if progress.sent else 0
+        if progress.snapshot is not None and match_index >= progress.snapshot.index:
             progress.snapshot = None
-            self._algorithm.set_next_index(member, matched + 1)
+            self._algorithm.set_next_index(member, match_index + 1)
         elif progress.sent:
             # PySyncObj has rewound to the last acknowledged entry. That would resend the entries in flight or, with a
             # full window, keep probing an entry that the member already has.
@@ -129,19 +129,19 @@ class Replication:
                 self._send_append(member, progress, self._algorithm.next_index(member) - 1, ())
             elif progress.snapshot is not None and not news_only:
                 # Keeps the receiver from campaigning while a long piece is under way.
-                self._heartbeat_beside_snapshot(member, progress, now)
-        self._for_all = self._journal.last_index
+                self._heartbeat_during_snapshot(member, progress, now)
+        self._broadcast_index = self._journal.last_index
 
     def unsent(self) -> bool:
         """Returns whether `send_new` has anything left to send."""
         return bool(self._due_members())
 
     def in_step(self, since: float) -> bool:
-        """Returns whether every connected member has the whole log, and has answered since then."""
+        """Returns whether every connected member has the whole log and has answered at or after `since`."""
         algorithm = self._algorithm
-        last = self._journal.last_index
+        last_index = self._journal.last_index
         return all(
-            algorithm.match_index(member) == last and algorithm.heard_at(member) >= since
+            algorithm.match_index(member) == last_index and algorithm.heard_at(member) >= since
             for member in self._members
             if algorithm.is_connected(member)
         )
@@ -153,21 +153,23 @@ class Replication:
     def _due_members(self) -> list[str]:
         """Returns the members that should be sent entries now."""
         algorithm = self._algorithm
-        last = self._journal.last_index
-        behind = [member for member in self._members if algorithm.next_index(member) <= last]
-        if not behind:
-            return behind
-        spare = list(filter(algorithm.is_connected, self._voters))[(len(self._voters) + 1) // 2 :]
+        last_index = self._journal.last_index
+        lagging_members = [member for member in self._members if algorithm.next_index(member) <= last_index]
+        if not lagging_members:
+            return lagging_members
+        connected_voters = list(filter(algorithm.is_connected, self._voters))
+        slower_voters = connected_voters[(len(self._voters) + 1) // 2 :]
         return [
             member
-            for member in filter(algorithm.is_connected, behind)
-            if member not in spare or algorithm.next_index(member) <= self._for_all
+            for member in filter(algorithm.is_connected, lagging_members)
+            if member not in slower_voters or algorithm.next_index(member) <= self._broadcast_index
         ]
 
     # ---- one member ---------------------------------------------------------------------------
 
     def _has_news(self, member: str) -> bool:
-        held_back = self._for_all < self._algorithm.next_index(member) <= self._journal.last_index
+        """Returns whether entries were held back from the member, or it was not sent the commit index."""
+        held_back = self._broadcast_index < self._algorithm.next_index(member) <= self._journal.last_index
         return held_back or self._progress_of(member).commit_sent < self._algorithm.commit_index()
 
     def _progress_of(self, member: str) -> _Progress:
@@ -179,7 +181,7 @@ class Replication:
 
     def _send_entries(self, member: str, now: float) -> bool:
         progress = self._progress_of(member)
-        sent = False
+        has_sent = False
         if progress.snapshot is not None:
             return False
         while (
@@ -192,33 +194,35 @@ class Replication:
                 return True
             entries, size = self._batch(index)
             self._send_append(member, progress, index - 1, entries)
-            last = entries[-1][1]
-            progress.sent.append((last, size))
+            last_index = entries[-1][1]
+            progress.sent.append((last_index, size))
             progress.sent_bytes += size
             progress.sent_entries += len(entries)
-            self._algorithm.set_next_index(member, last + 1)
-            sent = True
-        if self._algorithm.next_index(member) <= self._journal.first_index and not sent:
+            self._algorithm.set_next_index(member, last_index + 1)
+            has_sent = True
+        if self._algorithm.next_index(member) <= self._journal.first_index and not has_sent:
             self._begin_snapshot(member, progress, now)
             return True
-        return sent
+        return has_sent
 
     def _batch(self, index: int) -> tuple[tuple[Entry, ...], int]:
-        taken: list[Entry] = []
+        entries: list[Entry] = []
         size = 0
         for entry in self._journal.entries(index, self._settings.append_window_entries):
-            if taken and size + len(entry[0]) > self._settings.append_bytes_max:
+            if entries and size + len(entry[0]) > self._settings.append_bytes_max:
                 break
-            taken.append(entry)
+            entries.append(entry)
             size += len(entry[0])
-        return tuple(taken), size
+        return tuple(entries), size
 
-    def _send_append(self, member: str, progress: _Progress, previous: int, entries: tuple[Entry, ...]) -> None:
-        term_before = self._journal.term_at(previous)
-        assert term_before is not None, f"entry {previous} is not in the log"
-        commit = self._algorithm.commit_index()
-        progress.commit_sent = commit
-        self._send(member, Append(self._algorithm.term(), previous, term_before, commit, entries, self.round))
+    def _send_append(self, member: str, progress: _Progress, previous_index: int, entries: tuple[Entry, ...]) -> None:
+        previous_term = self._journal.term_at(previous_index)
+        assert previous_term is not None, f"entry {previous_index} is not in the log"
+        commit_index = self._algorithm.commit_index()
+        progress.commit_sent = commit_index
+        self._send(
+            member, Append(self._algorithm.term(), previous_index, previous_term, commit_index, entries, self.round)
+        )
 
     def _begin_snapshot(self, member: str, progress: _Progress, now: float) -> None:
         self._clear_sent(progress)
@@ -243,9 +247,9 @@ class Replication:
             ),
         )
 
-    def _heartbeat_beside_snapshot(self, member: str, progress: _Progress, now: float) -> None:
+    def _heartbeat_during_snapshot(self, member: str, progress: _Progress, now: float) -> None:
         if now - progress.snapshot_sent_at > self._settings.snapshot_resend_ms / 1000:
             self._begin_snapshot(member, progress, now)
             return
-        # The base is committed, so comparing with it is always safe for the receiver.
+        # The oldest entry of the log is committed, so comparing with it is always safe for the receiver.
         self._send_append(member, progress, self._journal.first_index, ())

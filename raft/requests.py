@@ -109,8 +109,8 @@ class Changes:
         self._journal = journal
         self._change: Change | None = None
         self._deadline = 0.0
-        self._again_at = 0.0
-        self._index = 0  # of the entry that must commit; 0: not appended yet
+        self._retry_at = 0.0
+        self._index = 0  # the index of the entry that must commit; 0 until it is appended
         self._round = 0  # a reply to this round proves that the sender is up; 0: not sent yet
         self._round_until = 0.0
 
@@ -128,25 +128,25 @@ class Changes:
         if not consensus.leads:
             return request.ticket, NotLeader(consensus.algorithm.leader_id())
         member = request.peer.node_id
-        adding = isinstance(self._change, AddVoter) and self._change.peer.node_id == member
-        wanted = request.peer if request.wanted else None
-        if not adding and member not in consensus.voters and consensus.learners.get(member) != wanted:
+        is_being_added = isinstance(self._change, AddVoter) and self._change.peer.node_id == member
+        desired_learner = request.peer if request.wanted else None
+        if not is_being_added and member not in consensus.voters and consensus.learners.get(member) != desired_learner:
             consensus.set_learner(request.peer, request.wanted)
         return request.ticket, None
 
     def start(self, change: Change, now: float) -> Answer | None:
         """Starts a change. Returns its answer if it is refused or has nothing to do."""
-        refused = self._refusal(change, now)
-        if refused is not None:
-            return change.ticket, refused
+        refusal = self._refusal(change, now)
+        if refusal is not None:
+            return change.ticket, refusal
         if self._is_done(change):
             return change.ticket, None
         self._change = change
         self._index = 0
         self._round = 0
-        self._again_at = now
-        limit = HAND_OVER_MS_MAX if isinstance(change, HandOver) else CATCH_UP_MS_MAX
-        self._deadline = now + limit / 1000
+        self._retry_at = now
+        limit_ms = HAND_OVER_MS_MAX if isinstance(change, HandOver) else CATCH_UP_MS_MAX
+        self._deadline = now + limit_ms / 1000
         if isinstance(change, AddVoter) and change.peer.node_id not in self._consensus.voters:
             self._consensus.set_learner(change.peer, wanted=True)
         return None
@@ -166,7 +166,7 @@ class Changes:
                 return None
             outcome = Refused(f"{change.node_id} did not take over within {HAND_OVER_MS_MAX} ms: try another")
         elif self._index == 0:
-            outcome = self._no_majority_left(change, now) if now < self._deadline else self._too_slow(change)
+            outcome = self._no_majority_left(change, now) if now < self._deadline else self._on_timeout(change)
             if outcome is None:
                 self._append_when_possible(change, now)
                 return None
@@ -179,27 +179,27 @@ class Changes:
 
     def _refusal(self, change: Change, now: float) -> NotServed | None:
         consensus = self._consensus
-        me = self._own_id
+        own_id = self._own_id
         if not consensus.leads:
             return NotLeader(consensus.algorithm.leader_id())
         if self._change is not None:
             return Refused("another change of the voters or the leader is under way: try again later")
-        if isinstance(change, RemoveVoter) and change.node_id == me:
+        if isinstance(change, RemoveVoter) and change.node_id == own_id:
             return Refused("the leader cannot take its own vote: hand the leadership over first")
         if isinstance(change, HandOver) and change.node_id not in consensus.voters:
             return Refused(f"{change.node_id} has no vote, so it cannot lead")
         return self._no_majority_left(change, now)
 
     def _no_majority_left(self, change: Change, now: float) -> Refused | None:
-        """Refuses a removal that would leave no majority up. One that waits is checked again, as it blocks others."""
+        """Refuses a removal that would leave no majority up. A waiting removal is rechecked, as it blocks others."""
         if not isinstance(change, RemoveVoter) or change.node_id not in self._consensus.voters:
             return None
-        remaining = self._consensus.voters - {change.node_id}
-        heard = self._responsive_voters(remaining, now)
-        if 2 * len(heard) > len(remaining):
+        remaining_voters = self._consensus.voters - {change.node_id}
+        responsive_voters = self._responsive_voters(remaining_voters, now)
+        if 2 * len(responsive_voters) > len(remaining_voters):
             return None
         return Refused(
-            f"without {change.node_id} only {len(heard)} of {len(remaining)} voters would be up, "
+            f"without {change.node_id} only {len(responsive_voters)} of {len(remaining_voters)} voters would be up, "
             "which is no majority: bring another voter up first"
         )
 
@@ -213,31 +213,35 @@ class Changes:
     def _append_when_possible(self, change: AddVoter | RemoveVoter, now: float) -> None:
         algorithm = self._consensus.algorithm
         journal = self._journal
-        committed = algorithm.commit_index()
-        # Raft's single-server changes are safe only one after the other, and after an entry of its own term.
-        if committed < algorithm.noop_index() or committed < journal.membership_index:
+        commit_index = algorithm.commit_index()
+        # Raft's single-server changes are safe only one at a time, and once the leader has committed in its own term.
+        if commit_index < algorithm.noop_index() or commit_index < journal.membership_index:
             return
         if isinstance(change, AddVoter):
             node_id = change.peer.node_id
             log_id = next((peer.log_id for peer in journal.membership if peer.node_id == node_id), None)
             if log_id is None:
                 # A member cannot vote until it knows a membership, from the entry that set it or from a snapshot.
-                needed = max(journal.last_index - CATCH_UP_ENTRIES, journal.membership_index, journal.first_index)
+                required_index = max(
+                    journal.last_index - CATCH_UP_ENTRIES, journal.membership_index, journal.first_index
+                )
                 voters = self._consensus.voters | {node_id}
-                if algorithm.match_index(node_id) < needed or not self._has_fresh_majority(voters, {node_id}, now):
+                if algorithm.match_index(node_id) < required_index or not self._has_fresh_majority(
+                    voters, {node_id}, now
+                ):
                     return
                 log_id = self._consensus.learner_logs.get(node_id, 0)
-            added: tuple[Peer, ...] = (replace(change.peer, log_id=log_id),)
+            added_peers: tuple[Peer, ...] = (replace(change.peer, log_id=log_id),)
         else:
             node_id = change.node_id
-            added = ()
+            added_peers = ()
             if not self._has_fresh_majority(self._consensus.voters - {node_id}, set(), now):
                 return
-        others = tuple(peer for peer in journal.membership if peer.node_id != node_id)
-        self._index = self._consensus.append(membership_command(others + added))
+        other_peers = tuple(peer for peer in journal.membership if peer.node_id != node_id)
+        self._index = self._consensus.append(membership_command(other_peers + added_peers))
 
-    def _has_fresh_majority(self, voters: Collection[str], needed: Collection[str], now: float) -> bool:
-        """Returns whether a majority of the future voters, and all of `needed`, have answered a fresh round.
+    def _has_fresh_majority(self, voters: Collection[str], required: Collection[str], now: float) -> bool:
+        """Returns whether a majority of the future voters, and all of `required`, have answered a fresh round.
 
         A member that answered earlier, or that a new leader merely assumes to be up, may have lost its log since. The
         change could then leave voters that can never form a majority.
@@ -246,10 +250,10 @@ class Changes:
         if not self._round or now >= self._round_until:
             self._round = consensus.new_round(now)
             self._round_until = now + ANSWER_MS_MAX / 1000
-        answered = {
+        responders = {
             voter for voter in voters if voter == self._own_id or consensus.replication.round_of(voter) >= self._round
         }
-        return 2 * len(answered) > len(voters) and answered.issuperset(needed)
+        return 2 * len(responders) > len(voters) and responders.issuperset(required)
 
     @property
     def _own_id(self) -> str:
@@ -258,19 +262,19 @@ class Changes:
     def _responsive_voters(self, voters: Collection[str], now: float) -> set[str]:
         """Returns this leader and those `voters` that answered recently and have not lost their log."""
         consensus = self._consensus
-        heard = {voter for voter in voters if consensus.algorithm.heard_at(voter) > now - 1.0}
-        return (heard - consensus.lost_logs) | {self._own_id}
+        recent_voters = {voter for voter in voters if consensus.algorithm.heard_at(voter) > now - 1.0}
+        return (recent_voters - consensus.lost_logs) | {self._own_id}
 
     def _hand_over(self, change: HandOver, now: float) -> None:
-        if now >= self._again_at and self._consensus.hand_over(change.node_id):
-            self._again_at = now + HAND_OVER_REPEAT_MS / 1000
+        if now >= self._retry_at and self._consensus.hand_over(change.node_id):
+            self._retry_at = now + HAND_OVER_REPEAT_MS / 1000
 
     def _lost_leadership_error(self) -> NotServed:
         if self._index:
             return Ambiguous("leadership was lost meanwhile: look who votes now and try again")
         return NotLeader(self._consensus.algorithm.leader_id())
 
-    def _too_slow(self, change: AddVoter | RemoveVoter) -> NotServed:
+    def _on_timeout(self, change: AddVoter | RemoveVoter) -> NotServed:
         if isinstance(change, AddVoter):
             peer = change.peer
             self._consensus.set_learner(peer, wanted=False)

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 SPARE_SUFFIX = "-spare"
 WAL_BYTES = 16 << 20  # four times what it holds between two checkpoints
-FREE_BYTES_MIN = 6 << 20  # in the database; with less, it is filled up to FILLER_ROWS again
+FREE_BYTES_MIN = 6 << 20  # with less free space in the database, FILLER_ROWS rows are written and deleted again
 FILLER_ROWS = 10
 FILLER_ROW_BYTES = 1 << 20
 AMPLE_BYTES = 32 << 20  # the reserve grows only while the disk has more than this free
@@ -35,7 +35,7 @@ _KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE
 
 def restore_wal(database: Path) -> None:
     """Empties the spare write-ahead log and links it in, if there is no other. Call it before opening the database."""
-    wal, spare = _names(database)
+    wal, spare = _wal_paths(database)
     if wal.exists() or not database.exists():
         return
     with contextlib.suppress(OSError):  # SQLite then creates a log
@@ -52,8 +52,8 @@ class Reserve:
         self._database = database
         self._path = path
         self._due_s = float("-inf")
-        self._rows: int | None = None
-        self._wal_kept = False
+        self._filler_rows: int | None = None
+        self._wal_reserved = False
         self._schema_version = 0
 
     def maintain(self, now_s: float) -> None:
@@ -62,42 +62,49 @@ class Reserve:
             return
         self._due_s = now_s + CHECK_INTERVAL_S
         try:
-            if self._rows is None:
+            if self._filler_rows is None:
                 self._database.execute("create table if not exists reserve (filler blob not null) strict")
-                self._rows = self._number("select count(*) from reserve")
-            free_bytes = self._number("pragma freelist_count") * self._number("pragma page_size")
-            self._wal_kept &= self._number("pragma schema_version") == self._schema_version  # a vacuum truncates it
-            if self._wal_kept and not self._rows and free_bytes >= FREE_BYTES_MIN:
+                self._filler_rows = self._query_int("select count(*) from reserve")
+            free_bytes = self._query_int("pragma freelist_count") * self._query_int("pragma page_size")
+            self._wal_reserved &= (
+                self._query_int("pragma schema_version") == self._schema_version
+            )  # a vacuum truncates it
+            if self._wal_reserved and not self._filler_rows and free_bytes >= FREE_BYTES_MIN:
                 return
             disk = os.statvfs(self._path.parent)
-            ample = disk.f_bfree * disk.f_frsize > AMPLE_BYTES
-            if ample and self._rows < FILLER_ROWS and (self._rows or free_bytes < FREE_BYTES_MIN):
+            has_ample_space = disk.f_bfree * disk.f_frsize > AMPLE_BYTES
+            if (
+                has_ample_space
+                and self._filler_rows < FILLER_ROWS
+                and (self._filler_rows or free_bytes < FREE_BYTES_MIN)
+            ):
                 self._database.execute("insert into reserve values (zeroblob(?))", (FILLER_ROW_BYTES,))
-                self._rows += 1
+                self._filler_rows += 1
                 self._database.execute("pragma wal_checkpoint(passive)").fetchall()  # only this allocates the pages
                 self._due_s = now_s
-            elif self._rows:
+            elif self._filler_rows:
                 self._delete_rows()
-            if ample and not self._wal_kept:
-                self._keep_wal()
-                self._wal_kept, self._schema_version = True, self._number("pragma schema_version")
+            if has_ample_space and not self._wal_reserved:
+                self._reserve_wal()
+                self._schema_version = self._query_int("pragma schema_version")
+                self._wal_reserved = True
         except (sqlite3.Error, OSError) as error:
             log.debug("the reserve of the cluster's state is not complete: %s", error)
 
-    def _number(self, query: str) -> int:
+    def _query_int(self, query: str) -> int:
         return int(self._database.execute(query).fetchall()[0][0])
 
     def _delete_rows(self) -> None:
-        secure = self._number("pragma secure_delete")
+        previous_mode = self._query_int("pragma secure_delete")
         self._database.execute("pragma secure_delete=off")  # it would write all their pages once more
         try:
             self._database.execute("delete from reserve")
         finally:
-            self._database.execute(f"pragma secure_delete={'fast' if secure == 2 else secure}")
-        self._rows = 0
+            self._database.execute(f"pragma secure_delete={'fast' if previous_mode == 2 else previous_mode}")
+        self._filler_rows = 0
 
-    def _keep_wal(self) -> None:
-        wal, spare = _names(self._path)
+    def _reserve_wal(self) -> None:
+        wal, spare = _wal_paths(self._path)
         if not (spare.exists() and spare.samefile(wal)):
             spare.unlink(missing_ok=True)
             spare.hardlink_to(wal)
@@ -107,5 +114,6 @@ class Reserve:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _names(database: Path) -> tuple[Path, Path]:
+def _wal_paths(database: Path) -> tuple[Path, Path]:
+    """Returns the paths of the write-ahead log and of its spare hard link."""
     return database.with_name(database.name + WAL_SUFFIX), database.with_name(database.name + SPARE_SUFFIX)

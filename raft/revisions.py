@@ -1,8 +1,8 @@
 """Finds the revision that a task refers to by its id alone, without a store.
 
 The id of a `TaskRevision` is a hash of its content, so one lookup table serves all stores of a process, and a function
-of a task remains pure. The table is weak. A revision is held by each store and transaction that has it, and after its
-deletion by whatever has yet to tell a reader of the change, since that reader may still have one of its tasks.
+of a task remains pure. The table holds weak references. Each store and transaction that has a revision keeps it alive.
+After its deletion, so does every undelivered notice of that change, since the reader may still have one of its tasks.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ class SharedRevision:
     def __init__(self, revision: TaskRevision) -> None:
         self.revision = revision
         self.size_bytes = revision.ByteSize()
-        self.slot_volumes = revision.slot_volumes  # quicker to read here
+        self.slot_volumes = revision.slot_volumes  # cached, because reading a protobuf field is slower
         self.variants: dict[tuple[int, int, int], ServiceSpec] = {}
         self.redacted: SharedRevision | None = None
 
 
 class _Retired:
-    """Holds the revisions that were deleted last, for handlers that have read a task and then waited for a host."""
+    """Keeps recently deleted revisions alive, for handlers that have read a task and then waited for a host."""
 
     def __init__(self) -> None:
-        self._held: deque[SharedRevision] = deque()
+        self._revisions: deque[SharedRevision] = deque()
         self._bytes = 0
 
     def add(self, shared: SharedRevision) -> None:
-        self._held.append(shared)
+        self._revisions.append(shared)
         self._bytes += shared.size_bytes
         while self._bytes > RETIRED_BYTES_MAX:
-            self._bytes -= self._held.popleft().size_bytes
+            self._bytes -= self._revisions.popleft().size_bytes
 
 
 SHARED: WeakValueDictionary[str, SharedRevision] = WeakValueDictionary()  # by id; only `share` adds to it
@@ -58,6 +58,6 @@ def share(revision: TaskRevision) -> SharedRevision:
 
 
 def retire(shared: SharedRevision) -> None:
-    """Notes that a store has deleted the revision."""
+    """Keeps a revision alive for a while after a store has deleted it."""
     with _lock:
         _retired.add(shared)

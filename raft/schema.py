@@ -1,7 +1,7 @@
 """Declares the table, indexes and unique keys of each kind of stored object.
 
 A secondary index maps an object to the keys under which `Table.by` finds it: a key is one value or a
-tuple, as named below. A unique key is one value or None, which means that this object claims nothing.
+tuple, as named below. A unique key is one value or None, which exempts the object from the constraint.
 The tables are part of the replicated state machine: every member must derive the same keys from the same
 object, so the functions here are pure and change only together with the object's `format`.
 """
@@ -50,9 +50,9 @@ UniqueKeyOf = Callable[[Any], Key | None]
 class Owner(enum.Enum):
     """Says who owns a kind of object, and so who sees it. Only admins change objects that have no tenant."""
 
-    TENANT = enum.auto()  # the one in `meta.tenant`
-    SHARED = enum.auto()  # the cluster's, and all tenants see them
-    CLUSTER = enum.auto()  # seen with a grant for the whole cluster
+    TENANT = enum.auto()  # owned by the tenant in `meta.tenant`
+    SHARED = enum.auto()  # owned by the cluster and visible to all tenants
+    CLUSTER = enum.auto()  # visible with a grant for the whole cluster
     ADMINS = enum.auto()
 
 
@@ -90,7 +90,7 @@ def owner_of(stored: Message) -> Owner:
 
 def meta_of(stored: Message) -> objects.Meta:
     """Returns the Meta that every stored object begins with."""
-    return stored.meta  # type: ignore[attr-defined, no-any-return]  # a cast is a call, for every object
+    return stored.meta  # type: ignore[attr-defined, no-any-return]  # cast() would cost a call per object
 
 
 M = TypeVar("M", bound=Message)
@@ -114,7 +114,7 @@ def kind_of_message(message: type[Message]) -> Kind:
 
 
 def kind_of_table(table: str) -> Kind | None:
-    """Returns the kind kept in `table`, or None where no kind is."""
+    """Returns the kind that is stored in `table`, or None for an unknown table."""
     return _BY_TABLE.get(table)
 
 
@@ -131,9 +131,9 @@ def _rests_on(volume: objects.Volume) -> tuple[Key, ...]:
         return ("",)
     if not volume.HasField("claim"):
         return ()
-    troubled = volume.problem or volume.claim.revoked or volume.claim.state != volume.claim.STATE_ACTIVE
-    tended = volume.storage.copies or volume.copies or volume.kept_until_unix_ms or volume.HasField("move")
-    return ("" if troubled or tended else volume.node_id,)
+    has_problem = volume.problem or volume.claim.revoked or volume.claim.state != volume.claim.STATE_ACTIVE
+    needs_upkeep = volume.storage.copies or volume.copies or volume.kept_until_unix_ms or volume.HasField("move")
+    return ("" if has_problem or needs_upkeep else volume.node_id,)
 
 
 def _name(stored: Any) -> Key | None:
@@ -212,7 +212,7 @@ KINDS: tuple[Kind, ...] = (
         "volumes",
         Owner.TENANT,
         indexes={
-            # These two leave out anonymous volumes and the trash, which hold no app and no host.
+            # These two leave out anonymous volumes and the trash, which keep no app or host from being removed.
             "app": lambda volume: _app(volume) if is_named(volume) else (),
             "node": lambda volume: _single_key(volume.node_id) if is_named(volume) else (),
             "rests_on": _rests_on,

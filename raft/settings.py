@@ -16,7 +16,7 @@ class Peer:
     node_id: str
     address: str
     port: int
-    log_id: int = field(default=0, compare=False)  # the log to which its vote is tied; 0 matches any
+    log_id: int = field(default=0, compare=False)  # the id of the log to which its vote is tied; 0 matches any
 
 
 @dataclass(frozen=True)
@@ -30,23 +30,23 @@ class RaftSettings:
     bootstrap: bool = False  # first member of a new cluster; ignored if state exists
     advertise_address: str = ""  # where the others reach this member; empty: its source address
     address_of: AddressOf = as_given  # maps a peer's address to the one to dial; called in the Raft thread
-    feature_level: int = FEATURE_LEVEL  # the highest that this build supports; only tests change it
+    feature_level: int = FEATURE_LEVEL  # the highest level that this build supports; only tests change it
 
     heartbeat_ms: int = 100
     election_ms_min: int = 1000
     election_ms_max: int = 2000
     leader_silence_ms_max: int = 1500  # a leader that hears no majority for so long steps down
-    notice_ms: int = 20  # every follower is sent an entry, and its commit, no later than this after the leader
+    notice_ms: int = 20  # the longest delay before every follower is sent a new entry or commit index
 
     transaction_bytes_max: int = 2 * 1024 * 1024
     proposals_waiting_max: int = 4096
     gather_ms_max: int = 10  # batching delay of requests, used only while earlier ones are in flight
-    proposals_turn_max: int = 512  # appended and made durable together
+    proposals_turn_max: int = 512  # proposals that one turn appends and makes durable together
     applied_turn_max: int = 1024  # entries applied in one turn
-    append_bytes_max: int = 256 * 1024  # of entries in one message, unless one entry alone is larger
+    append_bytes_max: int = 256 * 1024  # size of the entries in one message, unless one entry alone is larger
     append_window_bytes: int = 4 * 1024 * 1024  # sent to one peer and not acknowledged yet
     append_window_entries: int = 4096
-    log_entries_kept_max: int = 4096  # after compaction; a member further behind gets a snapshot
+    log_entries_kept_max: int = 4096  # entries left after compaction; a member further behind gets a snapshot
     log_bytes_kept_max: int = 8 * 1024 * 1024
     state_flush_ms: int = 1000  # applied state reaches the tables of the file no later than this
     state_flush_objects: int = 2048
@@ -55,8 +55,8 @@ class RaftSettings:
     snapshot_resend_ms: int = 10_000  # without an answer to a chunk the snapshot begins again
 
     frame_bytes_max: int = 4 * 1024 * 1024
-    outbox_bytes_max: int = 16 * 1024 * 1024  # waiting for one peer's connection
-    inbox_bytes_max: int = 16 * 1024 * 1024  # arrived and not delivered yet
+    outbox_bytes_max: int = 16 * 1024 * 1024  # queued for sending to one peer
+    inbox_bytes_max: int = 16 * 1024 * 1024  # received but not yet processed
     connect_ms_max: int = 2000
     reconnect_ms_min: int = 100
     reconnect_ms_max: int = 1000
@@ -64,7 +64,7 @@ class RaftSettings:
     connection_silence_ms_max: int = 5000
     connections_max: int = 64
     newcomers_address_max: int = 8  # connections of one address that have shown no certificate yet
-    handover_changes_max: int = 50_000  # shipped to the main thread and not taken yet
+    handover_changes_max: int = 50_000  # changes queued for the main thread
 
     @property
     def quiet_heartbeat_ms(self) -> float:

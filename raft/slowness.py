@@ -1,8 +1,8 @@
-"""Measures how slow this member is, so that it does not blame its own delays on the others. Pure.
+"""Measures how slow this member is, so that it does not blame its own delays on the others. Does no I/O.
 
-A new leader costs every host its session, and helps only if it is faster than the old one. So a member that is short of
-CPU, or waits for its disk, stretches its timeouts. A healthy majority still replaces a slow leader as quickly as ever.
-Timeouts affect only availability; the safety of consensus does not depend on them.
+A change of leader ends every host's session, and helps only if the new leader is faster. So a member that is
+short of CPU, or waits for its disk, stretches its timeouts. A healthy majority still replaces a slow leader as quickly
+as ever. Timeouts affect only availability; the safety of consensus does not depend on them.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from __future__ import annotations
 import heapq
 from collections import deque
 
-DELAYS_MIN = 3  # fewer are pauses, which say nothing about the future
-MEMORY_S = 60.0
-TIMEOUT_DELAYS = 10  # a round trip takes several turns on both sides, and the leader is the busiest member
+DELAYS_MIN = 3  # fewer delays than this are isolated pauses, which predict nothing
+MEMORY_S = 60.0  # how long a delay is remembered
+# A timeout spans this many delays: a round trip takes several turns on both sides, and the leader is the busiest.
+TIMEOUT_DELAYS = 10
 STRETCH_MAX = 6.0
 
 

@@ -40,7 +40,7 @@ class Snapshot:
     membership: tuple[Peer, ...]
     objects: list[tuple[str, Message]] | Listing = field(default_factory=list)
     requests: list[tuple[str, TransactionResult]] = field(default_factory=list)
-    feature_level: int = 1  # of the cluster
+    feature_level: int = 1  # the cluster's feature level
 
 
 @dataclass(frozen=True)
@@ -53,9 +53,9 @@ class Piece:
 
 
 def take(store: Store, index: int, term: int, membership: tuple[Peer, ...]) -> Snapshot:
-    found = store.objects()
+    stored_objects = store.objects()
     requests = store.requests()
-    return Snapshot(index, term, store.revision, membership, found, requests, feature_level_of(store))
+    return Snapshot(index, term, store.revision, membership, stored_objects, requests, feature_level_of(store))
 
 
 class Outgoing:
@@ -131,13 +131,13 @@ def read_records(records: Iterator[RaftSnapshotRecord], feature_level: int = FEA
     count = 1
     for record in records:
         count += 1
-        which = record.WhichOneof("record")
-        if which == "object":
+        record_type = record.WhichOneof("record")
+        if record_type == "object":
             assert isinstance(snapshot.objects, list)
             snapshot.objects.append((record.object.table, _object(record.object)))
-        elif which == "request":
+        elif record_type == "request":
             snapshot.requests.append((record.request.request_id, record.request.result))
-        elif which == "end" and record.end.record_count == count and next(records, None) is None:
+        elif record_type == "end" and record.end.record_count == count and next(records, None) is None:
             return snapshot
         else:
             raise ValueError(f"record {count} is out of place")
@@ -196,14 +196,14 @@ def _encoded(snapshot: Snapshot) -> Iterator[bytes]:
 def _pieces(snapshot: Snapshot, chunk_bytes: int) -> Iterator[Piece]:
     digest = hashlib.sha256()
     offset = 0
-    gathered = bytearray()
+    buffer = bytearray()
     for record in _encoded(snapshot):
-        gathered += _LENGTH.pack(len(record)) + record
-        while len(gathered) > chunk_bytes:
-            data = bytes(gathered[:chunk_bytes])
-            del gathered[:chunk_bytes]
+        buffer += _LENGTH.pack(len(record)) + record
+        while len(buffer) > chunk_bytes:
+            data = bytes(buffer[:chunk_bytes])
+            del buffer[:chunk_bytes]
             digest.update(data)
             yield Piece(offset, data, b"")
             offset += len(data)
-    digest.update(gathered)
-    yield Piece(offset, bytes(gathered), digest.digest())
+    digest.update(buffer)
+    yield Piece(offset, bytes(buffer), digest.digest())

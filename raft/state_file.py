@@ -54,7 +54,7 @@ class StateFile:
         self._requests: list[tuple[str, TransactionResult]] = []
         self._position = 0
         self._without_text: dict[tuple[str, str], None] = {}
-        self._membership_noted = False
+        self._membership_dirty = False
 
     # ---- start --------------------------------------------------------------------------------
 
@@ -78,7 +78,7 @@ class StateFile:
         table: Table[Any] = Table(kind)
         parse = kind.message.FromString
         without_text = self._without_text
-        for identifier, content, crc, text in self._database.execute(
+        for identifier, content, crc, has_text in self._database.execute(
             f"select id, object, crc, text is not null from {kind.table}"  # noqa: S608 - our own names
         ):
             if crc != object_checksum(identifier, content):
@@ -87,7 +87,7 @@ class StateFile:
             table.replace(identifier, stored, content)
             if isinstance(stored, Cluster):  # read first, so this check precedes errors in newer tables
                 require(self._feature_level, stored.feature_level)
-            if not text:
+            if not has_text:
                 without_text[kind.table, identifier] = None
         return table
 
@@ -100,12 +100,12 @@ class StateFile:
             self._position = position
             yield request_id, TransactionResult.FromString(result)
 
-    # ---- what happened ------------------------------------------------------------------------
+    # ---- pending changes ----------------------------------------------------------------------
 
     @property
     def dirty_count(self) -> int:
         """Returns the number of objects and requests that the file lacks."""
-        return len(self._dirty) + len(self._requests) + self._membership_noted
+        return len(self._dirty) + len(self._requests) + self._membership_dirty
 
     @property
     def text_missing(self) -> bool:
@@ -123,19 +123,19 @@ class StateFile:
 
     def note_membership(self) -> None:
         """Records that a change of the membership was applied."""
-        self._membership_noted = True
+        self._membership_dirty = True
 
     # ---- writing ------------------------------------------------------------------------------
 
     def flush(self, applied: Applied, revision: int) -> None:
-        """Writes all that was noted, as of `applied`. The caller has begun the transaction."""
-        written: dict[str, list[_Row]] = {}
+        """Writes all recorded changes, as of `applied`. The caller has begun the transaction."""
+        rows_by_table: dict[str, list[_Row]] = {}
         for (table, identifier), row in self._dirty.items():
             if row is None:
                 self._database.execute(f"delete from {table} where id = ?", (identifier,))  # noqa: S608 - our own names
             else:
-                written.setdefault(table, []).append(row)
-        for table, rows in written.items():
+                rows_by_table.setdefault(table, []).append(row)
+        for table, rows in rows_by_table.items():
             insert_rows(self._database, f"insert or replace into {table} values", "(?, ?, ?, ?, ?, null)", rows)
         self._write_requests(self._requests[-REQUESTS_REMEMBERED_MAX:])
         self._database.execute("delete from requests where position <= ?", (self._position - REQUESTS_REMEMBERED_MAX,))
@@ -150,7 +150,7 @@ class StateFile:
                 self._without_text[key] = None
         self._dirty.clear()
         self._requests.clear()
-        self._membership_noted = False
+        self._membership_dirty = False
 
     def replace(self, store: Store, applied: Applied) -> None:
         """Writes the whole store in place of all rows. The caller has begun the transaction."""

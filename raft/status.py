@@ -32,14 +32,14 @@ class RaftStatus:
     voters: tuple[str, ...] = ()
     peers: tuple[PeerStatus, ...] = ()
     last_leader_heard: float = 0.0  # clock.monotonic_s() seconds; 0: never
-    lost_logs: tuple[str, ...] = ()  # voters that have lost their disk, as a leader sees it: remove and add them again
+    lost_logs: tuple[str, ...] = ()  # on a leader, the voters that lost their disk and must be removed and re-added
     error: str = ""  # why it stopped taking part; empty while all is well
     disk_full: bool = False  # the cause is a full disk; it resumes by itself once there is space
     damaged: bool = False  # the cause is corrupt state; it needs a new log
 
     @property
     def lacks_state(self) -> bool:
-        """Returns whether its state is damaged, or it has begun a new log and no leader has filled it yet."""
+        """Returns whether the member's state is damaged, or it has a new log that no leader has filled yet."""
         return self.damaged or (self.role == "learner" and not self.voters)
 
     @property

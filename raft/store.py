@@ -1,8 +1,8 @@
 """Implements the embedded store: typed tables that change through atomic transactions.
 
-`Store.apply` is the state machine that every member runs over the same log, so it is total and
-deterministic: no clock, no randomness, no I/O; what is wrong comes back as a value. Objects are protobuf
-messages that nobody alters once they are in, so threads and watchers share them.
+`Store.apply` is the state machine that every member runs over the same log, so it is deterministic and handles any
+input. It uses no clock, randomness or I/O, and returns errors as values. Objects are protobuf messages that are never
+modified once stored, so threads and watchers share them.
 
 A `TaskRevision` is stored exactly as long as a task refers to it: the transaction that removes its last task deletes
 it too, and one that would leave a task without its revision is refused.
@@ -87,7 +87,7 @@ class Store:
 
     def watch(self, changes_max: int = WATCH_CHANGES_MAX) -> Subscription:
         """Subscribes to every change from now on, in order."""
-        subscription = Subscription(self._forget, changes_max)
+        subscription = Subscription(self._unsubscribe, changes_max)
         self._subscriptions.append(subscription)
         return subscription
 
@@ -111,13 +111,13 @@ class Store:
             return self._requests[request_id], []
         changes: list[Change] = []
         try:
-            planned = self._plan(transaction, revision)
+            writes = self._plan(transaction, revision)
         except _Refusal as refusal:
             result = refusal.result
         else:
             now_unix_ms = transaction.proposed_unix_ms
             actor = transaction.actor
-            for (table, identifier), after in planned.items():
+            for (table, identifier), after in writes.items():
                 content = b"" if after is None else after.SerializeToString()
                 before = self._tables[table].replace(identifier, after, content)
                 changes.append(Change(table, identifier, before, after, now_unix_ms, content, actor))
@@ -139,27 +139,27 @@ class Store:
         The function takes a transaction and a version, changes only the tables, and returns whether it succeeded.
         Watchers are not notified, so no other task may run: the block must not contain a checkpoint.
         """
-        done: list[Change] = []
+        undo_log: list[Change] = []
 
         def rehearse(transaction: store_pb2.Transaction, version: int) -> bool:
             try:
-                planned = self._plan(transaction, version)
+                writes = self._plan(transaction, version)
             except _Refusal:
                 return False
             changes = [
                 Change(table, identifier, self._tables[table].replace(identifier, after), after)
-                for (table, identifier), after in planned.items()
+                for (table, identifier), after in writes.items()
             ]
-            done.extend(changes)
+            undo_log.extend(changes)
             self._share_revisions(changes)
             return True
 
         try:
             yield rehearse
         finally:
-            for change in reversed(done):
+            for change in reversed(undo_log):
                 self._tables[change.table].replace(change.id, change.before)
-            self._share_revisions(done)
+            self._share_revisions(undo_log)
 
     def absorb(self, changes: Sequence[Change], revision: int) -> None:
         """Copies changes that another member or thread has applied, and notifies the watchers."""
@@ -189,7 +189,7 @@ class Store:
     def take_over(
         self, tables: Iterable[Table[Any]], requests: Iterable[tuple[str, TransactionResult]], revision: int
     ) -> None:
-        """Replaces everything by these tables, one of each kind; watchers get a resync."""
+        """Replaces everything with these tables, one of each kind. Watchers get a resync."""
         self._tables = {table.kind.table: table for table in tables}
         self._revisions = {stored.meta.id: share(stored) for stored in self.table(objects.TaskRevision)}
         self._requests = OrderedDict(requests)
@@ -216,6 +216,7 @@ class Store:
     # ---- one transaction ----------------------------------------------------------------------
 
     def _plan(self, transaction: store_pb2.Transaction, revision: int) -> dict[tuple[str, str], Message | None]:
+        """Validates a transaction and returns its writes by (table, id), with None for a deletion. Raises _Refusal."""
         # Read each field once, because every access creates a Python object.
         operations = transaction.operations[:]
         if transaction.format != TRANSACTION_FORMAT or len(operations) > OPERATIONS_MAX:
@@ -225,8 +226,8 @@ class Store:
                 f"transaction of format {transaction.format} with {len(operations)} operations: "
                 f"this store knows format {TRANSACTION_FORMAT} and at most {OPERATIONS_MAX} operations",
             )
-        planned: dict[tuple[str, str], Message | None] = {}
-        claiming: list[tuple[store_pb2.Operation, tuple[str, str]]] = []
+        writes: dict[tuple[str, str], Message | None] = {}
+        unique_operations: list[tuple[store_pb2.Operation, tuple[str, str]]] = []
         references: dict[str, int] = {}  # by revision id: how many more tasks refer to it afterwards
         for operation in operations:
             identifier = operation.id
@@ -237,51 +238,52 @@ class Store:
                 raise _Refusal(TransactionResult.INVALID, operation, f"no table {operation.table!r}")
             kind = table.kind
             before = table.get(identifier)
-            _compare(operation, before)
+            _check_version(operation, before)
             if operation.check_only:
                 continue
             key = (kind.table, identifier)
-            if key in planned:
+            if key in writes:
                 raise _Refusal(TransactionResult.INVALID, operation, "written twice in one transaction")
             if operation.object:
-                planned[key] = _stamped(kind, operation, before, transaction.proposed_unix_ms, revision)
+                writes[key] = _stamped(kind, operation, before, transaction.proposed_unix_ms, revision)
             elif before is not None:
-                planned[key] = None
+                writes[key] = None
             if kind.unique:
-                claiming.append((operation, key))
+                unique_operations.append((operation, key))
             elif kind.message is objects.Task:
-                _count_references(references, before, planned.get(key))
+                _count_references(references, before, writes.get(key))
             elif kind.message is objects.TaskRevision:
                 references.setdefault(identifier, 0)
-        if claiming:
-            self._check_unique(claiming, planned)
+        if unique_operations:
+            self._check_unique(unique_operations, writes)
         if references:
-            self._settle_revisions(references, planned)
-        return planned
+            self._settle_revisions(references, writes)
+        return writes
 
-    def _settle_revisions(self, references: dict[str, int], planned: dict[tuple[str, str], Message | None]) -> None:
+    def _settle_revisions(self, references: dict[str, int], writes: dict[tuple[str, str], Message | None]) -> None:
+        """Adds the deletion of task revisions that no task refers to, and refuses if a needed one is missing."""
         tasks = self.table(objects.Task)
         revisions = self._tables[TASK_REVISIONS]
-        for identifier, added in references.items():
+        for identifier, delta in references.items():
             key = (TASK_REVISIONS, identifier)
-            if tasks.count_by("revision", identifier) + added:
-                if planned.get(key, revisions.get(identifier)) is None:
+            if tasks.count_by("revision", identifier) + delta:
+                if writes.get(key, revisions.get(identifier)) is None:
                     operation = store_pb2.Operation(table=TASK_REVISIONS, id=identifier)
                     message = "a task would refer to a revision that does not exist: read it again and retry"
                     raise _Refusal(TransactionResult.CONFLICT, operation, message)
             elif identifier in revisions:
-                planned[key] = None
+                writes[key] = None
             else:
-                planned.pop(key, None)
+                writes.pop(key, None)
 
     def _check_unique(
         self,
-        claiming: list[tuple[store_pb2.Operation, tuple[str, str]]],
-        planned: dict[tuple[str, str], Message | None],
+        unique_operations: list[tuple[store_pb2.Operation, tuple[str, str]]],
+        writes: dict[tuple[str, str], Message | None],
     ) -> None:
-        claimed: dict[tuple[str, str, Key], str] = {}
-        for operation, (table_name, identifier) in claiming:
-            after = planned.get((table_name, identifier))
+        claims: dict[tuple[str, str, Key], str] = {}
+        for operation, (table_name, identifier) in unique_operations:
+            after = writes.get((table_name, identifier))
             if after is None:
                 continue
             table = self._tables[table_name]
@@ -290,9 +292,9 @@ class Store:
                 if key is None:
                     continue
                 holder = table.holder(name, key)
-                taken = holder is not None and (table_name, holder) not in planned
-                other = claimed.setdefault((table_name, name, key), identifier)
-                if taken or other != identifier:
+                is_taken = holder is not None and (table_name, holder) not in writes
+                first_claimant = claims.setdefault((table_name, name, key), identifier)
+                if is_taken or first_claimant != identifier:
                     raise _Refusal(
                         TransactionResult.DUPLICATE,
                         operation,
@@ -305,7 +307,7 @@ class Store:
         if self._waiters:
             self._waiters.unpark_all()
 
-    def _forget(self, subscription: Subscription) -> None:
+    def _unsubscribe(self, subscription: Subscription) -> None:
         if subscription in self._subscriptions:
             self._subscriptions.remove(subscription)
 
@@ -314,12 +316,12 @@ def _count_references(references: dict[str, int], before: Any, after: Any) -> No
     old_id = "" if before is None else before.revision_id
     new_id = "" if after is None else after.revision_id
     if old_id != new_id:
-        for identifier, added in ((old_id, -1), (new_id, 1)):
+        for identifier, delta in ((old_id, -1), (new_id, 1)):
             if identifier:
-                references[identifier] = references.get(identifier, 0) + added
+                references[identifier] = references.get(identifier, 0) + delta
 
 
-def _compare(operation: store_pb2.Operation, before: Message | None) -> None:
+def _check_version(operation: store_pb2.Operation, before: Message | None) -> None:
     expected = operation.expected_version
     if expected == ANY_VERSION:
         return
@@ -336,16 +338,17 @@ def _compare(operation: store_pb2.Operation, before: Message | None) -> None:
 def _stamped(
     kind: Kind, operation: store_pb2.Operation, before: Message | None, now_unix_ms: int, revision: int
 ) -> Message:
+    """Parses the operation's object, and sets its version and timestamps."""
     try:
         after = kind.message.FromString(operation.object)
     except DecodeError:
         raise _Refusal(TransactionResult.INVALID, operation, "the object cannot be read") from None
     if type(after) is objects.Cluster and isinstance(before, objects.Cluster):
-        known = level(before.feature_level)
-        wanted = level(after.feature_level)
-        if wanted < known:
+        current_level = level(before.feature_level)
+        new_level = level(after.feature_level)
+        if new_level < current_level:
             raise _Refusal(
-                TransactionResult.INVALID, operation, f"the cluster's feature level is {known} and never falls"
+                TransactionResult.INVALID, operation, f"the cluster's feature level is {current_level} and never falls"
             )
     meta = meta_of(after)
     if meta.id != operation.id:

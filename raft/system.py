@@ -30,6 +30,7 @@ class System:
         return Reserve(database, path).maintain
 
     def bell(self) -> Waker:
+        """Returns a Waker, with which the main thread wakes the Raft thread."""
         return Waker()
 
     def readiness(self) -> Readiness:
@@ -37,15 +38,15 @@ class System:
 
     async def listen(self, address: str, port: int) -> list[trio.SocketListener]:
         """Opens the listeners. Raises OSError if the port is taken."""
-        everywhere = address == "::"  # IPv4 too, for which trio has a listener of its own
-        return await trio.open_tcp_listeners(port, host=None if everywhere else address)
+        is_wildcard = address == "::"  # IPv4 too, for which trio has a listener of its own
+        return await trio.open_tcp_listeners(port, host=None if is_wildcard else address)
 
     async def connect(self, address: str, port: int) -> trio.SocketStream:
         return await trio.open_tcp_stream(address, port)
 
     async def secure(
-        self, plain: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool
+        self, stream: trio.SocketStream, tls: TlsSource, settings: RaftSettings, server_side: bool
     ) -> TlsConnection:
         """Performs the TLS handshake; see `link.tls_handshake`."""
         context = tls.server_context() if server_side else tls.client_context()
-        return await tls_handshake(plain, context, settings, server_side)
+        return await tls_handshake(stream, context, settings, server_side)

@@ -1,7 +1,9 @@
 """Implements an in-memory table, with lookups by id, secondary index and unique key.
 
 A parsed message takes 7 to 17 times its serialised size. So a large table keeps further objects serialised ("packed")
-until somebody walks through it, as the leader's planners do; from then on it keeps all of them parsed.
+until something iterates over it, as the leader's planners do. From then on it keeps all of them parsed.
+
+A "follower" here is a reader that tracks the table's changes (`Table.follow`), not a Raft role.
 """
 
 from __future__ import annotations
@@ -20,9 +22,9 @@ M = TypeVar("M", bound=Message)
 D = TypeVar("D", bound=Derived)
 
 PARSED_MAX = 1024  # objects beyond this count are packed
-DERIVED_MAX = 64  # of a table; beyond, the oldest is dropped
-NOTED_MAX = 4096  # changed objects that are kept for a reader, besides a quarter of the table
-HELD_BYTES_MAX = 16 << 20  # of deleted revisions that are kept for a reader
+DERIVED_MAX = 64  # derived structures per table; beyond this, the oldest is dropped
+NOTED_MAX = 4096  # a follower may fall behind by this many changed objects plus a quarter of the table
+HELD_BYTES_MAX = 16 << 20  # total size of the deleted revisions that are kept for a follower
 
 
 class Table(Generic[M]):
@@ -64,8 +66,8 @@ class Table(Generic[M]):
 
     def get(self, identifier: str) -> M | None:
         """Returns the object with this id."""
-        held = self._objects.get(identifier)
-        return cast(M, self.kind.message.FromString(held)) if type(held) is bytes else held
+        stored = self._objects.get(identifier)
+        return cast(M, self.kind.message.FromString(stored)) if type(stored) is bytes else stored
 
     def by(self, index: str, key: Key) -> list[M]:
         """Returns the objects under `key` in a secondary index (raft/schema.py).
@@ -95,7 +97,7 @@ class Table(Generic[M]):
         """Returns the ids of the objects that `by` finds."""
         return list(self._indexes[index].get(key, ()))
 
-    # ---- derived from it (raft/derived.py) ----------------------------------------------------
+    # ---- derived data (raft/derived.py) -------------------------------------------------------
     # The function argument is the cache key, so it must be the same object each time: no lambda, no partial. It
     # must depend on nothing but the object.
 
@@ -120,20 +122,20 @@ class Table(Generic[M]):
         key = (make, *arguments)
         cached = self._derived.get(key)
         if cached is None or cached[1].lost:
-            made = make(*arguments)
+            new_data = make(*arguments)
             for identifier, stored in self.by_id().items():
-                made.change(identifier, None, stored)
+                new_data.change(identifier, None, stored)
             if cached is None and len(self._derived) >= DERIVED_MAX:
                 del self._derived[next(iter(self._derived))]
-            self._derived[key] = (made, self.follow())
-            return made
-        kept: D = cached[0]
+            self._derived[key] = (new_data, self.follow())
+            return new_data
+        cached_data: D = cached[0]
         if cached[1].before:
-            cached[1].lost = True  # if it fails halfway
+            cached[1].lost = True  # forces a rebuild if the update fails halfway
             for identifier, before in cached[1].take().items():
-                kept.change(identifier, before, self._objects.get(identifier))
+                cached_data.change(identifier, before, self._objects.get(identifier))
             cached[1].lost = False
-        return kept
+        return cached_data
 
     def follow(self) -> Changed[M]:
         """Returns a record of all future writes, which is maintained while the caller holds it."""
@@ -154,11 +156,11 @@ class Table(Generic[M]):
         """Returns how many objects `by` finds."""
         return len(self._indexes[index].get(key, ()))
 
-    def hold_for_followers(self, referred: object, size_bytes: int) -> None:
+    def hold_for_followers(self, value: object, size_bytes: int) -> None:
         """Keeps something in memory until each follower has read the changes so far."""
         for follower in tuple(self._followers):
             if (changed := follower()) is not None:
-                changed.held.append(referred)
+                changed.held.append(value)
                 changed.held_bytes += size_bytes
                 if changed.held_bytes > HELD_BYTES_MAX:
                     changed.before = {}
@@ -173,32 +175,32 @@ class Table(Generic[M]):
     def replace(self, identifier: str, after: Message | None, content: bytes = b"") -> M | None:
         """Stores or removes an object, and returns the previous one. `content` is `after` serialised, for packing."""
         before = None
-        keyed = self._indexes or self._unique
+        has_keys = self._indexes or self._unique
         if identifier in self._objects:
             before = self.get(identifier)
             del self._objects[identifier]
-            if keyed:
-                self._unlink(identifier, before)
+            if has_keys:
+                self._unindex(identifier, before)
         if after is not None:
             if content and len(self._objects) >= PARSED_MAX and not self._walked.is_set():
                 self._objects[identifier] = content
                 self._has_packed = True
             else:
                 self._objects[identifier] = after
-            if keyed:
-                self._link(identifier, after)
+            if has_keys:
+                self._index(identifier, after)
         if self._followers:
-            self._note(identifier, before)
+            self._record_change(identifier, before)
         return before
 
-    def _note(self, identifier: str, before: M | None) -> None:
-        noted_max = NOTED_MAX + len(self._objects) // 4
+    def _record_change(self, identifier: str, before: M | None) -> None:
+        changes_max = NOTED_MAX + len(self._objects) // 4
         for follower in tuple(self._followers):
             changed = follower()
             if changed is None:
                 self._followers.remove(follower)
-            elif len(noted := changed.before) < noted_max:
-                noted[identifier] = noted.pop(identifier, before)
+            elif len(previous_values := changed.before) < changes_max:
+                previous_values[identifier] = previous_values.pop(identifier, before)
             else:
                 changed.before = {}
                 changed.held = []
@@ -210,7 +212,7 @@ class Table(Generic[M]):
         self._objects = {identifier: self.get(identifier) for identifier in self._objects}
         self._has_packed = False
 
-    def _unlink(self, identifier: str, stored: M | None) -> None:
+    def _unindex(self, identifier: str, stored: M | None) -> None:
         for name, keys_of in self.kind.indexes.items():
             index = self._indexes[name]
             for key in keys_of(stored):
@@ -219,34 +221,34 @@ class Table(Generic[M]):
                 if not bucket:
                     del index[key]
         for name, key_of in self.kind.unique.items():
-            claimed = key_of(stored)
+            unique_key = key_of(stored)
             # Another object of the same transaction may have taken the key over already.
-            if self._unique[name].get(claimed) == identifier:
-                del self._unique[name][claimed]
+            if self._unique[name].get(unique_key) == identifier:
+                del self._unique[name][unique_key]
 
-    def _link(self, identifier: str, stored: Message) -> None:
+    def _index(self, identifier: str, stored: Message) -> None:
         for name, keys_of in self.kind.indexes.items():
             for key in keys_of(stored):
                 self._indexes[name].setdefault(key, {})[identifier] = None
         for name, key_of in self.kind.unique.items():
-            claimed = key_of(stored)
-            if claimed is not None:
-                self._unique[name][claimed] = identifier
+            unique_key = key_of(stored)
+            if unique_key is not None:
+                self._unique[name][unique_key] = identifier
 
 
 class Listing:
     """Lists the objects of some tables at one moment, with their table names, without unpacking the tables."""
 
     def __init__(self, tables: Iterable[Table[Any]]) -> None:
-        self._held = [(table.kind, table.held()) for table in tables]
+        self._contents = [(table.kind, table.held()) for table in tables]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, list | Listing) and list(self) == list(other)
 
     def __len__(self) -> int:
-        return sum(len(held) for _, held in self._held)
+        return sum(len(table_objects) for _, table_objects in self._contents)
 
     def __iter__(self) -> Iterator[tuple[str, Message]]:
-        for kind, held in self._held:
-            for stored in held:
+        for kind, table_objects in self._contents:
+            for stored in table_objects:
                 yield kind.table, kind.message.FromString(stored) if isinstance(stored, bytes) else stored

@@ -15,7 +15,7 @@ from raft.watch import Change
 
 ANY_VERSION = 2**64 - 1
 TRANSACTION_FORMAT = 1
-# A resumable plan leaves the rest to its next transaction at this size, which is half of the limit.
+# At this size, half of the transaction limit, a resumable plan leaves the rest to its next transaction.
 PLAN_BYTES_MAX = 1 << 20
 _CHAINED_VERSION = 2**63  # far above any log index, so an unresolved placeholder never matches
 
@@ -115,8 +115,8 @@ class TransactionBuilder:
 
     def _add(self, operation: store_pb2.Operation) -> None:
         key = (operation.table, operation.id)
-        known = self._operations.get(key)
-        if known is not None and not known.check_only:
+        existing = self._operations.get(key)
+        if existing is not None and not existing.check_only:
             raise ValueError(f"one transaction writes {operation.table}/{operation.id} twice")
         self._size_bytes += len(operation.object)
         self._operations[key] = operation
@@ -132,13 +132,13 @@ def chained(transaction: store_pb2.Transaction, before: store_pb2.Transaction, p
 
     Returns False if that cannot be expressed, because `before` creates or updates no object.
     """
-    written = next(
+    first_write = next(
         (operation for operation in before.operations if operation.object and not operation.check_only), None
     )
-    if written is None:
+    if first_write is None:
         return False
     precondition = store_pb2.Operation(
-        table=written.table, id=written.id, expected_version=chained_version(position), check_only=True
+        table=first_write.table, id=first_write.id, expected_version=chained_version(position), check_only=True
     )
     operations = [precondition, *transaction.operations]
     del transaction.operations[:]
@@ -167,8 +167,8 @@ def _version_of(stored: Message) -> int:
 
 def _level_of(stored: Message) -> int:
     """Returns the level needed to write an object. A Cluster needs its own level, so that older builds stop at it."""
-    needed = kind_of_message(type(stored)).level
-    return max(needed, level(stored.feature_level)) if isinstance(stored, objects.Cluster) else needed
+    kind_level = kind_of_message(type(stored)).level
+    return max(kind_level, level(stored.feature_level)) if isinstance(stored, objects.Cluster) else kind_level
 
 
 def _operation(stored: Message, expected_version: int, content: bytes) -> store_pb2.Operation:

@@ -33,15 +33,15 @@ NOT_REACHED = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio
 
 
 class _OutgoingConnection:
-    """Tracks the outgoing connection to one member. `line` is set while it is up."""
+    """Tracks the outgoing connection to one member. `connection` is set while it is up."""
 
     def __init__(self) -> None:
-        self.line: TlsConnection | None = None
+        self.connection: TlsConnection | None = None
         self.stuck = trio.Event()  # the kernel's buffer is full, so a task must send the rest
         self.used_at = clock.monotonic_s()
         self.scope = trio.CancelScope()
         self.up = False  # as last reported
-        self.renewing = False  # this member has closed the line, only to dial again
+        self.renewing = False  # this member has closed the connection, only to dial again
 
 
 class Transport:
@@ -65,17 +65,17 @@ class Transport:
         self.events: deque[tuple[str, bool]] = deque()
         self._settings = settings
         self._tls = tls
-        self._ring = ring
-        self._told = {peer.node_id: peer for peer in peers}  # addresses from the daemon
-        self._greeted: dict[str, Peer] = {}  # addresses from hello frames
-        self._voting: dict[str, Peer] = {}  # addresses from the log
-        self._ways: dict[str, _OutgoingConnection] = {}
+        self._notify = ring
+        self._configured_peers = {peer.node_id: peer for peer in peers}  # addresses from the daemon
+        self._announced_peers: dict[str, Peer] = {}  # addresses from hello frames
+        self._members: dict[str, Peer] = {}  # addresses from the log
+        self._outgoing: dict[str, _OutgoingConnection] = {}
         self._inbound: dict[str, trio.CancelScope] = {}
         self._inbound_count = 0
         self._inbox_bytes = 0
-        self._room = trio.lowlevel.ParkingLot()
+        self._inbox_waiters = trio.lowlevel.ParkingLot()  # readers that wait for space in the inbox
         self._unsent: set[str] = set()  # members for whom something was queued since the last push
-        self._last: tuple[Message, bytes] | None = None  # encoded last
+        self._last_frame: tuple[Message, bytes] | None = None  # the last encoded message and its frame
         self._refusals = Refusals()
         self._newcomers = Newcomers(settings.newcomers_address_max)
         self._nursery: trio.Nursery | None = None
@@ -84,17 +84,17 @@ class Transport:
 
     def _send(self, member: str, message: Message) -> None:
         """Queues a message. Without a connection it is dropped, which Raft tolerates."""
-        way = self._ways.get(member) or self._open_way(member)
-        if way is None:
+        outgoing = self._outgoing.get(member) or self._open_outgoing(member)
+        if outgoing is None:
             return
-        way.used_at = clock.monotonic_s()
-        line = way.line
-        if line is None:
+        outgoing.used_at = clock.monotonic_s()
+        connection = outgoing.connection
+        if connection is None:
             return
-        line.queue(self._framed(message))
-        if line.waiting_bytes > self._settings.outbox_bytes_max:
+        connection.queue(self._framed(message))
+        if connection.waiting_bytes > self._settings.outbox_bytes_max:
             log.warning("%s takes nothing any more: its connection is closed", member)
-            self._hang_up(member, way)
+            self._disconnect(member, outgoing)
             return
         self._unsent.add(member)
 
@@ -103,49 +103,49 @@ class Transport:
         for member, message in messages:
             self._send(member, message)
         for member in sorted(self._unsent):
-            way = self._ways.get(member)
-            if way is None or way.line is None:
+            outgoing = self._outgoing.get(member)
+            if outgoing is None or outgoing.connection is None:
                 continue
             try:
-                if not way.line.push():
-                    way.stuck.set()
+                if not outgoing.connection.push():
+                    outgoing.stuck.set()
             except OSError as error:
                 log.debug("the connection to %s broke: %s", member, error)
-                self._hang_up(member, way)
+                self._disconnect(member, outgoing)
         self._unsent.clear()
 
     def _framed(self, message: Message) -> bytes:
         # The same entries go to all members, most often in equal messages: encode them once.
-        if self._last is None or self._last[0] != message:
-            self._last = (message, framed(encode(message)))
-        return self._last[1]
+        if self._last_frame is None or self._last_frame[0] != message:
+            self._last_frame = (message, framed(encode(message)))
+        return self._last_frame[1]
 
-    def _hang_up(self, member: str, way: _OutgoingConnection) -> None:
-        way.scope.cancel()
-        self._set_line(member, way, None)
+    def _disconnect(self, member: str, outgoing: _OutgoingConnection) -> None:
+        outgoing.scope.cancel()
+        self._set_connection(member, outgoing, None)
 
     def take_inbox(self) -> list[tuple[str, Message]]:
         """Removes and returns all received messages, in order for each sender."""
-        taken = list(self.inbox)
+        messages = list(self.inbox)
         self.inbox.clear()
         self._inbox_bytes = 0
-        if self._room:
-            self._room.unpark_all()
-        return taken
+        if self._inbox_waiters:
+            self._inbox_waiters.unpark_all()
+        return messages
 
     def set_members(self, members: Collection[Peer]) -> None:
         """Sets the voters and learners, to which connections are always kept open."""
-        self._voting = {peer.node_id: peer for peer in members}
-        for member in self._voting:
-            if member not in self._ways:
-                self._open_way(member)
+        self._members = {peer.node_id: peer for peer in members}
+        for member in self._members:
+            if member not in self._outgoing:
+                self._open_outgoing(member)
 
     def set_address(self, peer: Peer) -> None:
         """Sets a member's address, and reconnects if it has changed."""
-        if self._told.get(peer.node_id) != peer:
-            self._told[peer.node_id] = peer
-            if peer.node_id in self._ways:
-                self._ways[peer.node_id].scope.cancel()
+        if self._configured_peers.get(peer.node_id) != peer:
+            self._configured_peers[peer.node_id] = peer
+            if peer.node_id in self._outgoing:
+                self._outgoing[peer.node_id].scope.cancel()
 
     def moved(self, address: str) -> None:
         """Redials all members after this member's address or trusted CAs have changed, which informs them.
@@ -154,22 +154,23 @@ class Transport:
         gone.
         """
         self._settings = replace(self._settings, advertise_address=address)
-        for way in self._ways.values():
-            way.renewing = way.line is not None
-            way.scope.cancel()
+        for outgoing in self._outgoing.values():
+            outgoing.renewing = outgoing.connection is not None
+            outgoing.scope.cancel()
 
     def forget(self, member: str) -> None:
         """Forgets a removed node and closes its connections, unless it is still a voter or learner."""
-        self._told.pop(member, None)
-        self._greeted.pop(member, None)
-        if member not in self._voting:
-            for scope in (self._inbound.get(member), way.scope if (way := self._ways.get(member)) else None):
+        self._configured_peers.pop(member, None)
+        self._announced_peers.pop(member, None)
+        if member not in self._members:
+            outgoing = self._outgoing.get(member)
+            for scope in (self._inbound.get(member), outgoing.scope if outgoing else None):
                 if scope is not None:
                     scope.cancel()
 
     def is_up(self, member: str) -> bool:
-        way = self._ways.get(member)
-        return way is not None and way.line is not None
+        outgoing = self._outgoing.get(member)
+        return outgoing is not None and outgoing.connection is not None
 
     # ---- running ------------------------------------------------------------------------------
 
@@ -180,130 +181,130 @@ class Transport:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
-                for member in self._voting:
-                    self._open_way(member)
+                for member in self._members:
+                    self._open_outgoing(member)
                 task_status.started()
-                await trio.serve_listeners(self._inbound_guarded, listeners)
+                await trio.serve_listeners(self._handle_inbound, listeners)
             finally:
                 self._nursery = None
 
     def _address(self, member: str) -> Peer | None:
-        return self._told.get(member) or self._greeted.get(member) or self._voting.get(member)
+        return self._configured_peers.get(member) or self._announced_peers.get(member) or self._members.get(member)
 
-    def _open_way(self, member: str) -> _OutgoingConnection | None:
+    def _open_outgoing(self, member: str) -> _OutgoingConnection | None:
         if self._nursery is None or member == self._settings.node_id or self._address(member) is None:
             return None
-        way = self._ways[member] = _OutgoingConnection()
-        self._nursery.start_soon(self._keep_way, member, way)
-        return way
+        outgoing = self._outgoing[member] = _OutgoingConnection()
+        self._nursery.start_soon(self._keep_connected, member, outgoing)
+        return outgoing
 
-    async def _keep_way(self, member: str, way: _OutgoingConnection) -> None:
+    async def _keep_connected(self, member: str, outgoing: _OutgoingConnection) -> None:
         """Keeps reconnecting, with bounded backoff, as long as the connection is needed."""
         backoff = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max)
-        reached = True
+        was_reachable = True
         try:
-            while self._is_wanted(member, way):
+            while self._is_wanted(member, outgoing):
                 peer = self._address(member)
                 if peer is None:
                     return  # it was removed
-                with trio.CancelScope() as way.scope:
+                with trio.CancelScope() as outgoing.scope:
                     try:
-                        with closing(await self._dial(peer)) as line:
-                            reached = True
+                        with closing(await self._dial(peer)) as connection:
+                            was_reachable = True
                             backoff.reset()
-                            await self._use_way(member, way, line)
+                            await self._use_connection(member, outgoing, connection)
                     except NOT_REACHED as error:
-                        level = logging.INFO if reached else logging.DEBUG
-                        why = str(error) or "no answer in time"
-                        log.log(level, "%s at %s:%d: %s", member, peer.address, peer.port, why)
-                        reached = False
+                        level = logging.INFO if was_reachable else logging.DEBUG
+                        reason = str(error) or "no answer in time"
+                        log.log(level, "%s at %s:%d: %s", member, peer.address, peer.port, reason)
+                        was_reachable = False
                     except Exception:
                         log.exception("the connection to %s failed", member)
-                if way.renewing:
-                    way.renewing = False
-                    way.line = None
+                if outgoing.renewing:
+                    outgoing.renewing = False
+                    outgoing.connection = None
                     continue
-                self._set_line(member, way, None)
+                self._set_connection(member, outgoing, None)
                 await trio.sleep(backoff.next() / 1000)
         finally:
-            self._set_line(member, way, None)
-            if self._ways.get(member) is way:
-                del self._ways[member]
+            self._set_connection(member, outgoing, None)
+            if self._outgoing.get(member) is outgoing:
+                del self._outgoing[member]
 
     async def _dial(self, peer: Peer) -> TlsConnection:
         """Connects to a peer. Raises one of NOT_REACHED, such as ValueError if another member answers there."""
         with trio.fail_after(self._settings.connect_ms_max / 1000):
-            plain = await self._system.connect(self._settings.address_of(peer.node_id, peer.address), peer.port)
-            line = await self._system.secure(plain, self._tls, self._settings, server_side=False)
+            stream = await self._system.connect(self._settings.address_of(peer.node_id, peer.address), peer.port)
+            connection = await self._system.secure(stream, self._tls, self._settings, server_side=False)
         try:
-            found = self._tls.peer_node_id(line.certificate_der())
-            if found != peer.node_id:
-                raise ValueError(f"{peer.address}:{peer.port} is {found}, not {peer.node_id}")
+            actual_id = self._tls.peer_node_id(connection.certificate_der())
+            if actual_id != peer.node_id:
+                raise ValueError(f"{peer.address}:{peer.port} is {actual_id}, not {peer.node_id}")
         except BaseException:
-            line.close()
+            connection.close()
             raise
-        return line
+        return connection
 
-    def _is_wanted(self, member: str, way: _OutgoingConnection) -> bool:
-        idle = clock.monotonic_s() - way.used_at
-        return member in self._voting or idle < self._settings.dial_idle_ms_max / 1000
+    def _is_wanted(self, member: str, outgoing: _OutgoingConnection) -> bool:
+        idle_s = clock.monotonic_s() - outgoing.used_at
+        return member in self._members or idle_s < self._settings.dial_idle_ms_max / 1000
 
-    async def _use_way(self, member: str, way: _OutgoingConnection, line: TlsConnection) -> None:
+    async def _use_connection(self, member: str, outgoing: _OutgoingConnection, connection: TlsConnection) -> None:
         hello = encode_hello(self._settings.port, self._settings.advertise_address)
-        line.queue(framed(hello))
-        await self._drain(line)
-        self._set_line(member, way, line)
+        connection.queue(framed(hello))
+        await self._drain(connection)
+        self._set_connection(member, outgoing, connection)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._until_closed, line, nursery.cancel_scope)
+            nursery.start_soon(self._until_closed, connection, nursery.cancel_scope)
             with contextlib.suppress(*NOT_REACHED):
-                await self._send_rests(member, way, line)
+                await self._send_backlog(member, outgoing, connection)
             nursery.cancel_scope.cancel()
 
-    async def _send_rests(self, member: str, way: _OutgoingConnection, line: TlsConnection) -> None:
+    async def _send_backlog(self, member: str, outgoing: _OutgoingConnection, connection: TlsConnection) -> None:
         """Sends what the kernel did not take at once, until the connection breaks or nobody wants it any more."""
-        while self._is_wanted(member, way):
-            way.stuck = trio.Event()
-            await self._drain(line)
-            idle_max = math.inf if member in self._voting else self._settings.dial_idle_ms_max / 1000
+        while self._is_wanted(member, outgoing):
+            outgoing.stuck = trio.Event()
+            await self._drain(connection)
+            idle_max = math.inf if member in self._members else self._settings.dial_idle_ms_max / 1000
             with trio.move_on_after(idle_max):
-                await way.stuck.wait()
+                await outgoing.stuck.wait()
 
-    async def _drain(self, line: TlsConnection) -> None:
-        # Giving up in the middle of a frame is fatal for the connection, so this ends it.
+    async def _drain(self, connection: TlsConnection) -> None:
+        # A timeout in the middle of a frame makes the connection unusable, so it raises and ends the connection.
         with trio.fail_after(self._settings.connection_silence_ms_max / 1000):
-            await line.drain()
+            await connection.drain()
 
-    async def _until_closed(self, line: TlsConnection, scope: trio.CancelScope) -> None:
+    async def _until_closed(self, connection: TlsConnection, scope: trio.CancelScope) -> None:
         with contextlib.suppress(*NOT_REACHED):
-            await line.receive()
+            await connection.receive()
         scope.cancel()
 
-    def _set_line(self, member: str, way: _OutgoingConnection, line: TlsConnection | None) -> None:
+    def _set_connection(self, member: str, outgoing: _OutgoingConnection, connection: TlsConnection | None) -> None:
         """Sets the connection. Every new one is reported, because the previous one lost its messages in flight."""
-        was_up = way.up
-        way.up = line is not None
-        way.line = line
-        if was_up or way.up:
-            self.events.append((member, way.up))
-            self._ring()
+        was_up = outgoing.up
+        outgoing.up = connection is not None
+        outgoing.connection = connection
+        if was_up or outgoing.up:
+            self.events.append((member, outgoing.up))
+            self._notify()
 
     # ---- inbound ------------------------------------------------------------------------------
 
-    async def _inbound_guarded(self, plain: trio.SocketStream) -> None:
+    async def _handle_inbound(self, stream: trio.SocketStream) -> None:
         try:
-            address = str(plain.socket.getpeername()[0])
+            address = str(stream.socket.getpeername()[0])
         except OSError:
             address = ""
         if self._inbound_count >= self._settings.connections_max or not self._newcomers.enter(address):
             self._note_refusal(address, "too many connections")
-            await trio.aclose_forcefully(plain)
+            await trio.aclose_forcefully(stream)
             return
         self._inbound_count += 1
         try:
-            line = await self._accept_handshake(plain, address)
-            if line is not None:
-                with closing(line):
-                    await self._inbound_connection(line, address)
+            connection = await self._accept_handshake(stream, address)
+            if connection is not None:
+                with closing(connection):
+                    await self._inbound_connection(connection, address)
         except ValueError as error:
             self._note_refusal(address, str(error))
         except NOT_REACHED as error:
@@ -313,11 +314,11 @@ class Transport:
         finally:
             self._inbound_count -= 1
 
-    async def _accept_handshake(self, plain: trio.SocketStream, address: str) -> TlsConnection | None:
+    async def _accept_handshake(self, stream: trio.SocketStream, address: str) -> TlsConnection | None:
         """Performs the server's handshake. Returns None if it fails."""
         try:
             with trio.fail_after(self._settings.connect_ms_max / 1000):
-                return await self._system.secure(plain, self._tls, self._settings, server_side=True)
+                return await self._system.secure(stream, self._tls, self._settings, server_side=True)
         except trio.TooSlowError:
             self._note_refusal(address, f"no TLS handshake within {self._settings.connect_ms_max} ms")
         except ssl.SSLError as error:
@@ -328,21 +329,21 @@ class Transport:
             self._newcomers.leave(address)
         return None
 
-    def _note_refusal(self, who: str, why: str) -> None:
-        self._refusals.note(who, why, clock.monotonic_s())
+    def _note_refusal(self, peer: str, reason: str) -> None:
+        self._refusals.note(peer, reason, clock.monotonic_s())
 
-    async def _inbound_connection(self, line: TlsConnection, address: str) -> None:
-        member = self._tls.peer_node_id(line.certificate_der())
+    async def _inbound_connection(self, connection: TlsConnection, address: str) -> None:
+        member = self._tls.peer_node_id(connection.certificate_der())
         if not self._is_known(member):
             self._note_refusal(f"{member} at {address}", "it has no part in this cluster's consensus, or was removed")
             return
         with trio.CancelScope() as scope:
-            older = self._inbound.get(member)
-            if older is not None:
-                older.cancel()
+            previous_scope = self._inbound.get(member)
+            if previous_scope is not None:
+                previous_scope.cancel()
             self._inbound[member] = scope
             try:
-                await self._read(member, line, scope)
+                await self._read(member, connection, scope)
             except ValueError as error:
                 self._note_refusal(f"{member} at {address}", str(error))
             finally:
@@ -351,39 +352,39 @@ class Transport:
 
     def _is_known(self, member: str) -> bool:
         """Returns whether a node may connect. A new member that knows no peers accepts any cluster certificate."""
-        known = self._told.keys() | self._voting.keys()
-        return member != self._settings.node_id and (not known or member in known)
+        known_ids = self._configured_peers.keys() | self._members.keys()
+        return member != self._settings.node_id and (not known_ids or member in known_ids)
 
-    async def _read(self, member: str, line: TlsConnection, scope: trio.CancelScope) -> None:
-        greeted = ended = False
+    async def _read(self, member: str, connection: TlsConnection, scope: trio.CancelScope) -> None:
+        has_hello = ended = False
         frames = Frames(self._settings.frame_bytes_max)
 
         def read() -> bool:
-            nonlocal greeted, ended
-            # Cancelled: a newer connection took its place, and nothing older may follow its messages.
-            arrived = b"" if scope.cancel_called else line.read()
-            ended = arrived == b""
-            if arrived:
-                for content in frames.add(arrived):
-                    if greeted:
+            nonlocal has_hello, ended
+            # If cancelled, a newer connection has replaced this one, and older messages must not follow its messages.
+            data = b"" if scope.cancel_called else connection.read()
+            ended = data == b""
+            if data:
+                for content in frames.add(data):
+                    if has_hello:
                         self.inbox.append((member, decode(content)))
                         self._inbox_bytes += len(content)
                     else:
-                        self._take_hello(member, content, line)
-                        greeted = True
+                        self._handle_hello(member, content, connection)
+                        has_hello = True
             if self.inbox:
-                self._ring()
+                self._notify()
             return not ended and self._inbox_bytes <= self._settings.inbox_bytes_max
 
         while not ended:
             while self._inbox_bytes > self._settings.inbox_bytes_max:
-                await self._room.park()
-            await self._readiness.serve(line.fileno(), read)
+                await self._inbox_waiters.park()
+            await self._readiness.serve(connection.fileno(), read)
 
-    def _take_hello(self, member: str, content: bytes, line: TlsConnection) -> None:
+    def _handle_hello(self, member: str, content: bytes, connection: TlsConnection) -> None:
         """Adopts the address that a peer announces, because the log can record a new one only with a quorum."""
         port, address = decode_hello(content)
-        greeted = self._greeted[member] = Peer(member, address or line.address(), port)
-        known = self._address(member)
-        if address and known is not None and known.address != address and known.port == port:
-            self.set_address(greeted)
+        announced_peer = self._announced_peers[member] = Peer(member, address or connection.address(), port)
+        known_peer = self._address(member)
+        if address and known_peer is not None and known_peer.address != address and known_peer.port == port:
+            self.set_address(announced_peer)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import trio
 
-PAUSE_SECONDS_MIN = 1e-6  # a shorter one can be lost to rounding when it is added to trio's time
+PAUSE_SECONDS_MIN = 1e-6  # a shorter pause can be lost to rounding when it is added to trio's time
 
 
 class Turns:
@@ -20,17 +20,17 @@ class Turns:
         """Takes `pause`, which returns the seconds until the next turn is due (0 or less: immediately)."""
         self._turn = turn
         self._pause = pause
-        self._under_way = False
+        self._running = False
         self._failure: Exception | None = None
         self._waiter = trio.lowlevel.ParkingLot()
         self._scope: trio.CancelScope | None = None  # while `run` waits for a timer
 
     def ring(self) -> None:
         """Runs a turn now. If one is already running, `pause` reports the new input afterwards."""
-        if self._under_way or self._failure is not None:
+        if self._running or self._failure is not None:
             return
         try:
-            self._take()
+            self._run_turn()
             pause = self._pause()
         except Exception as error:
             self._failure = error
@@ -47,7 +47,7 @@ class Turns:
         due = True
         while self._failure is None:
             if due:
-                self._take()
+                self._run_turn()
             pause = self._pause()
             if pause <= 0:
                 await trio.lowlevel.checkpoint()
@@ -59,9 +59,9 @@ class Turns:
             due = self._failure is None and self._pause() <= 0
         raise self._failure
 
-    def _take(self) -> None:
-        self._under_way = True
+    def _run_turn(self) -> None:
+        self._running = True
         try:
             self._turn()
         finally:
-            self._under_way = False
+            self._running = False

@@ -12,7 +12,7 @@ from raft.store import Store, Table
 
 M = TypeVar("M", bound=Message)
 
-Show = Callable[[Any], Any]  # the object, a copy without some of its fields, or None where it is hidden
+Show = Callable[[Any], Any]  # returns the object, a copy without some of its fields, or None if it is hidden
 
 
 class StoreView(Store):
@@ -35,7 +35,7 @@ class StoreView(Store):
 
 
 def unfiltered(store: Store) -> Store:
-    """Returns all objects, for checks across tenants. Whoever uses it must not name what `store` itself hides."""
+    """Returns the store with all objects, for checks across tenants. Callers must not reveal what `store` hides."""
     return store.unfiltered if isinstance(store, StoreView) else store
 
 
@@ -65,7 +65,7 @@ class _TableView(Table[M]):
         return isinstance(identifier, str) and self.get(identifier) is not None
 
     def get(self, identifier: str) -> M | None:
-        return self._one(self._table.get(identifier))
+        return self._if_visible(self._table.get(identifier))
 
     def by(self, index: str, key: Key) -> list[M]:
         return self._only_visible(self._table.by(index, key))
@@ -74,7 +74,7 @@ class _TableView(Table[M]):
         return [key for key in self._table.index_keys(index) if self.by(index, key)]
 
     def unique(self, name: str, key: Key) -> M | None:
-        return self._one(self._table.unique(name, key))
+        return self._if_visible(self._table.unique(name, key))
 
     def by_id(self) -> dict[str, M]:
         return {meta_of(visible).id: visible for visible in self}
@@ -94,7 +94,7 @@ class _TableView(Table[M]):
     def after(self, key_of: Callable[[M], str], key: str) -> Iterator[M]:
         return (visible for visible in map(self._show, self._table.after(key_of, key)) if visible is not None)
 
-    def _one(self, stored: M | None) -> M | None:
+    def _if_visible(self, stored: M | None) -> M | None:
         return None if stored is None else self._show(stored)
 
     def _only_visible(self, stored: Iterable[M]) -> list[M]:

@@ -18,7 +18,7 @@ from raft.errors import StateDamaged
 SUFFIX = "-wal"
 _HEADER = struct.Struct(">8I")  # magic, format, page bytes, checkpoint sequence, salt 1, salt 2, checksum 1, 2
 _FRAME = struct.Struct(">6I")  # page, database pages after a commit (else 0), salt 1, salt 2, checksum 1, 2
-_MAGIC = 0x377F0682  # the lowest bit: checksums over big-endian words
+_MAGIC = 0x377F0682  # if the lowest bit is set, checksums use big-endian words
 _FORMAT = 3007000
 _PAGE_BYTES = range(512, 65537)
 _WORDS_MASK = 0xFFFFFFFF
@@ -39,8 +39,8 @@ def check_wal(database: Path) -> None:
     frames = range(_HEADER.size, len(content) - step + 1, step)
     sums = (sum_1, sum_2)
     for number, offset in enumerate(frames):
-        _, _, found_1, found_2, sum_1, sum_2 = _FRAME.unpack_from(content, offset)
-        if (found_1, found_2) == (salt_1, salt_2):
+        _, _, frame_salt_1, frame_salt_2, sum_1, sum_2 = _FRAME.unpack_from(content, offset)
+        if (frame_salt_1, frame_salt_2) == (salt_1, salt_2):
             sums = _checksum(content[offset : offset + 8], byte_order, sums)
             sums = _checksum(content[offset + _FRAME.size : offset + step], byte_order, sums)
             if sums == (sum_1, sum_2):

@@ -21,8 +21,8 @@ class Change:
     after: Message | None
     unix_ms: int = field(default=0, compare=False)  # when it was proposed
     content: bytes = field(default=b"", compare=False, repr=False)  # `after` serialised, by `Store.apply`
-    actor: str = field(default="", compare=False)  # of its transaction
-    held: object = field(default=None, compare=False, repr=False)  # a revision, for tasks of earlier changes
+    actor: str = field(default="", compare=False)  # who made the transaction
+    held: object = field(default=None, compare=False, repr=False)  # keeps a task revision alive for earlier changes
 
 
 @dataclass(slots=True)
@@ -37,8 +37,8 @@ class ChangeBatch:
 class Subscription:
     """Queues changes for one watcher: `async with store.watch() as batches: async for batch in batches:`.
 
-    It holds at most `changes_max` changes; when that is passed everything held is dropped and the next
-    batch says resync. Iteration never ends by itself. It belongs to the trio loop of its reader.
+    It holds at most `changes_max` changes. Beyond that, the queue is dropped and the next batch is a resync. Iteration
+    never ends by itself. It belongs to the trio loop of its reader.
     """
 
     def __init__(self, forget: Callable[[Subscription], None], changes_max: int) -> None:
@@ -98,7 +98,7 @@ class Subscription:
     def publish(self, batch: ChangeBatch) -> None:
         """Queues a batch. The store calls this for every batch, in order."""
         if self._batches and self._batches[0].resync:
-            # The reader will look at everything anyway; only the revision it has to reach moves.
+            # The reader will reread everything anyway, so only update the revision.
             self._batches[0] = ChangeBatch(batch.revision, resync=True)
         elif batch.resync or self._change_count + len(batch.changes) > self._changes_max:
             self._batches.clear()

@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
 SEEN_MS = 20  # maximum lag of `seen`, except for roles, terms and voters
-BUSY_MS = 3  # how long more input is expected after a turn that led, changed or answered something
+BUSY_MS = 3  # how long more input is expected after a leader's turn, or one with changes or answers
 CALM_MS = 60_000  # a driver that ran longer than this resets the restart backoff
 
 
@@ -75,11 +75,12 @@ class MemberState:
     damaged: bool = False
 
     def gist(self) -> tuple[object, ...]:
+        """Returns the fields whose changes are reported to the main thread at once."""
         return (self.role, self.term, self.leader_id, self.quorum, self.voters, self.error)
 
 
 @dataclass(frozen=True)
-class _End:
+class _StopReason:
     """Says why a driver stopped, and whether it may be restarted."""
 
     reason: str
@@ -88,13 +89,13 @@ class _End:
     damaged: bool = False
 
 
-def _end_by(fault: MemberFault) -> _End:
+def _stop_reason_of(fault: MemberFault) -> _StopReason:
     final = not isinstance(fault, NotWritten)
-    return _End(str(fault), final, isinstance(fault, DiskFull), isinstance(fault, StateDamaged))
+    return _StopReason(str(fault), final, isinstance(fault, DiskFull), isinstance(fault, StateDamaged))
 
 
 class Worker:
-    """Runs in its own thread by `System.run_thread`; the other public methods are for the main thread."""
+    """Runs the Raft thread. `System.run_thread` calls `run`; the other public methods are for the main thread."""
 
     def __init__(
         self,
@@ -108,8 +109,8 @@ class Worker:
         """Takes `started`, which is called in the Raft thread once the state is loaded or has failed to load."""
         self.seen = MemberState()
         self.requests: deque[Asked] = deque()  # the main thread appends, then calls `wake`
-        self._called = False  # a wake-up for requests is pending
-        self._bell = system.bell()
+        self._wake_pending = False  # a wake-up for requests is pending
+        self._waker = system.bell()
         self._system = system
         self._busy_until = self._turn_due = 0.0
         self._settings = settings
@@ -118,12 +119,12 @@ class Worker:
         self._handover = handover
         self._started = started
         self._token: trio.lowlevel.TrioToken | None = None
-        self._turning: Turns | None = None
-        self._seen_voters: frozenset[str] = frozenset()  # when `seen` was made
-        self._held: list[ChangeBatch] = []  # applied, and not shipped to the main thread yet
-        self._show_due = NEVER  # when to refresh `seen` and ship the held changes
+        self._scheduler: Turns | None = None
+        self._seen_voters: frozenset[str] = frozenset()  # the voters when `seen` was last updated
+        self._pending_batches: list[ChangeBatch] = []  # applied, but not yet passed to the main thread
+        self._publish_due = NEVER  # when to refresh `seen` and pass on the pending changes
         self._stopping = trio.Event()
-        self._stop_asked = False
+        self._stop_requested = False
         self._transport: Transport | None = None
         self._members: tuple[Peer, ...] = ()
         self._maintain_reserve: Callable[[float], None] = lambda now_s: None
@@ -133,24 +134,24 @@ class Worker:
 
     def wake(self) -> None:
         """Wakes the Raft thread to handle new requests."""
-        if not self._called:
-            self._called = True
-            self._bell.ring()
+        if not self._wake_pending:
+            self._wake_pending = True
+            self._waker.ring()
 
     def stop(self) -> None:
         """Ends `run`; safe before it began."""
-        self._stop_asked = True  # seen by `run` where it has not published its token yet
+        self._stop_requested = True  # `run` checks this, in case it had not published its token yet
         self._call_soon(self._stopping.set)
 
     def set_address(self, peer: Peer) -> None:
         """Updates a peer's address."""
         if self._token is None:
             self._peers[peer.node_id] = peer
-        self._call_soon(self._take_address, peer)
+        self._call_soon(self._update_address, peer)
 
     def moved(self, address: str) -> None:
         """Updates this member's advertised address."""
-        self._call_soon(self._take_own_address, address)
+        self._call_soon(self._update_own_address, address)
 
     def forget_peer(self, node_id: str) -> None:
         """Forgets a member that was removed."""
@@ -172,25 +173,25 @@ class Worker:
         self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_drivers)
-            if not self._stop_asked:
+            if not self._stop_requested:
                 await self._stopping.wait()
             nursery.cancel_scope.cancel()
 
-    def _ring(self) -> None:
-        if self._turning is not None:
-            self._turning.ring()
+    def _trigger_turn(self) -> None:
+        if self._scheduler is not None:
+            self._scheduler.ring()
 
-    def _hear_bell(self) -> bool:
-        self._bell.clear()
-        self._ring()
+    def _on_wake(self) -> bool:
+        self._waker.clear()
+        self._trigger_turn()
         return True
 
-    def _take_address(self, peer: Peer) -> None:
+    def _update_address(self, peer: Peer) -> None:
         self._peers[peer.node_id] = peer
         if self._transport is not None:
             self._transport.set_address(peer)
 
-    def _take_own_address(self, address: str) -> None:
+    def _update_own_address(self, address: str) -> None:
         self._settings = replace(self._settings, advertise_address=address)
         if self._transport is not None:
             self._transport.moved(address)
@@ -203,7 +204,7 @@ class Worker:
     async def _run_drivers(self) -> None:
         backoff = Backoff(RESTART_MS_MIN, RESTART_MS_MAX)
         while True:
-            began = clock.monotonic_s()
+            started_at = clock.monotonic_s()
             end = await self._run_driver()
             self.seen = MemberState(
                 at=clock.monotonic_s(), error=end.reason, disk_full=end.disk_full, damaged=end.damaged
@@ -214,11 +215,11 @@ class Worker:
                 log.critical("this host takes no part in consensus any more: %s", end.reason)
                 await trio.sleep_forever()
             log.error("consensus starts again from disk: %s", end.reason)
-            if clock.monotonic_s() - began > CALM_MS / 1000:
+            if clock.monotonic_s() - started_at > CALM_MS / 1000:
                 backoff.reset()
             await trio.sleep(backoff.next() / 1000)
 
-    async def _run_driver(self) -> _End:
+    async def _run_driver(self) -> _StopReason:
         """Loads the state and runs one driver until it stops."""
         database: sqlite3.Connection | None = None
         try:
@@ -227,80 +228,82 @@ class Worker:
             driver = Driver(self._settings, database, clock.monotonic_s(), random.random)
             self._mark.check(driver.journal)
             with closing(self._system.readiness()) as readiness:
-                return await self._connected_life(driver, readiness)
+                return await self._run_with_transport(driver, readiness)
         except MemberFault as fault:
-            return _end_by(fault)
+            return _stop_reason_of(fault)
         except Exception as error:
             log.exception("an unforeseen error in consensus")
-            return _End(f"an unforeseen error: {error!r}", final=False)
+            return _StopReason(f"an unforeseen error: {error!r}", final=False)
         finally:
             self._transport = None
             if database is not None:
                 database.close()
 
-    async def _connected_life(self, driver: Driver, readiness: Readiness) -> _End:
-        end = _End("it ended without a reason", final=False)
+    async def _run_with_transport(self, driver: Driver, readiness: Readiness) -> _StopReason:
+        end = _StopReason("it ended without a reason", final=False)
         async with trio.open_nursery() as nursery:
-            transport = Transport(self._settings, self._tls, self._system, self._peers.values(), self._ring, readiness)
+            transport = Transport(
+                self._settings, self._tls, self._system, self._peers.values(), self._trigger_turn, readiness
+            )
             try:
                 await nursery.start(transport.run)
             except OSError as error:
                 settings = self._settings
-                return _End(
+                return _StopReason(
                     f"cannot listen on {settings.listen_address} port {settings.port} for raft: {error}",
                     final=False,
                 )
             self._transport = transport
             self._members = ()
             nursery.start_soon(readiness.run, lambda: min(self._busy_until, self._turn_due))
-            nursery.start_soon(readiness.serve, self._bell.fileno(), self._hear_bell)
+            nursery.start_soon(readiness.serve, self._waker.fileno(), self._on_wake)
             self._handover.ship(driver.store, (), (), whole=True)
             try:
-                end = await self._turns(driver, transport)
+                end = await self._run_turns(driver, transport)
             finally:
                 nursery.cancel_scope.cancel()
         return end
 
-    async def _turns(self, driver: Driver, transport: Transport) -> _End:
-        usable = True
+    async def _run_turns(self, driver: Driver, transport: Transport) -> _StopReason:
+        is_driver_usable = True
         try:
             await self._turn_forever(driver, transport)
         except Exception as error:
-            usable = False
+            is_driver_usable = False
             if isinstance(error, MemberFault):
-                return _end_by(error)
+                return _stop_reason_of(error)
             raise
         finally:
-            self._handover.ship(driver.store, self._held, driver.close(write=usable))
-            self._held = []
-            self._show_due = NEVER
-        return _End("it ended without a reason", final=False)
+            self._handover.ship(driver.store, self._pending_batches, driver.close(write=is_driver_usable))
+            self._pending_batches = []
+            self._publish_due = NEVER
+        return _StopReason("it ended without a reason", final=False)
 
     async def _turn_forever(self, driver: Driver, transport: Transport) -> None:
         def pause() -> float:
             now = clock.monotonic_s()
-            waiting = self.requests or transport.inbox or transport.events
-            self._turn_due = now if waiting else min(driver.wake_at(now), self._show_due)
+            has_input = self.requests or transport.inbox or transport.events
+            self._turn_due = now if has_input else min(driver.wake_at(now), self._publish_due)
             return self._turn_due - now
 
-        self._turning = Turns(lambda: self._one_turn(driver, transport), pause)
+        self._scheduler = Turns(lambda: self._run_turn(driver, transport), pause)
         try:
-            await self._turning.run()
+            await self._scheduler.run()
         finally:
-            self._turning = None
+            self._scheduler = None
 
-    def _one_turn(self, driver: Driver, transport: Transport) -> None:
+    def _run_turn(self, driver: Driver, transport: Transport) -> None:
         now = clock.monotonic_s()
         messages_only = not transport.events
         while transport.events:
             driver.connected(*transport.events.popleft())
         for sender, message in transport.take_inbox():
             driver.deliver(sender, message, now)
-        self._called = False  # before looking, so that no request is missed
+        self._wake_pending = False  # reset before reading the queue, so that no request is missed
         while self.requests:
             messages_only = False
             driver.request(self.requests.popleft())
-        if messages_only and self._show_due > now and driver.idle(now) and self._seen_lately(driver, now):
+        if messages_only and self._publish_due > now and driver.idle(now) and self._state_is_fresh(driver, now):
             return  # typically a slower follower's reply, which arrives for every change
         turn = driver.turn(now, transport.send_all)
         if turn.batches or turn.answers or driver.consensus.leads:
@@ -315,35 +318,35 @@ class Worker:
         driver.consensus.note_turn(min(now, self._turn_due), clock.monotonic_s())
 
     def _publish(self, driver: Driver, transport: Transport, turn: Turn, now: float) -> None:
-        self._held += turn.batches
+        self._pending_batches += turn.batches
         # No request waits for a follower's changes, so they need not wake the main thread each time.
-        urgent = turn.restored or turn.answers or (turn.batches and driver.consensus.leads)
-        status_fresh = self._seen_lately(driver, now)
-        if status_fresh and (urgent or self._held):
-            self._show_due = self.seen.at + SEEN_MS / 1000
-        if status_fresh and not urgent:
+        is_urgent = turn.restored or turn.answers or (turn.batches and driver.consensus.leads)
+        status_fresh = self._state_is_fresh(driver, now)
+        if status_fresh and (is_urgent or self._pending_batches):
+            self._publish_due = self.seen.at + SEEN_MS / 1000
+        if status_fresh and not is_urgent:
             return
-        before = self.seen
+        previous_state = self.seen
         if not status_fresh:
             self.seen = _member_state(driver, transport, now)
             self._seen_voters = driver.consensus.voters
-            self._show_due = NEVER
-        if urgent or self._held or before.gist() != self.seen.gist():
-            self._handover.ship(driver.store, self._held, turn.answers, whole=turn.restored)
-            self._held = []
+            self._publish_due = NEVER
+        if is_urgent or self._pending_batches or previous_state.gist() != self.seen.gist():
+            self._handover.ship(driver.store, self._pending_batches, turn.answers, whole=turn.restored)
+            self._pending_batches = []
         if not status_fresh:
             self._started()
 
-    def _seen_lately(self, driver: Driver, now: float) -> bool:
-        """Returns whether `seen` is recent and accurate enough that this turn need not rebuild it."""
-        seen = self.seen
+    def _state_is_fresh(self, driver: Driver, now: float) -> bool:
+        """Returns whether `state` is recent and accurate enough that this turn need not rebuild it."""
+        state = self.seen
         consensus = driver.consensus
         return (
-            now < seen.at + SEEN_MS / 1000  # the same sum as `_show_due`, so that both round alike
-            and seen.quorum
-            and seen.term == consensus.algorithm.term()
-            and seen.role == consensus.role()
-            and seen.leader_id == consensus.algorithm.leader_id()
+            now < state.at + SEEN_MS / 1000  # the same sum as `_publish_due`, so that both round alike
+            and state.quorum
+            and state.term == consensus.algorithm.term()
+            and state.role == consensus.role()
+            and state.leader_id == consensus.algorithm.leader_id()
             and self._seen_voters is consensus.voters
         )
 
@@ -353,7 +356,7 @@ def _member_state(driver: Driver, transport: Transport, now: float) -> MemberSta
     journal = driver.journal
     algorithm = consensus.algorithm
     leads = consensus.leads
-    others = sorted((consensus.voters | consensus.learners.keys()) - {algorithm.selfNode.id})
+    other_members = sorted((consensus.voters | consensus.learners.keys()) - {algorithm.selfNode.id})
     return MemberState(
         at=now,
         role=consensus.role(),
@@ -370,7 +373,7 @@ def _member_state(driver: Driver, transport: Transport, now: float) -> MemberSta
                 journal.last_index - algorithm.match_index(member) if leads else -1,
                 transport.is_up(member),
             )
-            for member in others
+            for member in other_members
         ),
         lost_logs=tuple(sorted(consensus.lost_logs)) if leads else (),
         leader_heard_at=now if leads else max(consensus.leader_heard_at, 0.0),

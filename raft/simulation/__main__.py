@@ -27,8 +27,8 @@ def main(arguments: list[str] | None = None) -> int:
     silence_logging()
     rules = all_but(options.guard_off) if options.guard_off else ALL_RULES
     if options.show or options.without or options.only is not None:
-        return _one_by_one(options, rules)
-    return _many(options, rules)
+        return _run_sequentially(options, rules)
+    return _run_in_parallel(options, rules)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -73,45 +73,45 @@ def _seeds(options: argparse.Namespace) -> Iterator[int]:
         return
     if options.minutes is None:
         raise SystemExit("./run sim: say --seeds A..B, or --minutes N for random seeds")
-    dice = random.SystemRandom()
+    rng = random.SystemRandom()
     while True:
-        yield dice.randrange(10**9)
+        yield rng.randrange(10**9)
 
 
-def _many(options: argparse.Namespace, rules: Rules) -> int:
-    began = reported_at = time.monotonic()
+def _run_in_parallel(options: argparse.Namespace, rules: Rules) -> int:
+    started_at = reported_at = time.monotonic()
     runs = 0
     operations = 0
-    failed = []
+    failed_seeds = []
     counts: Counter[str] = Counter()
-    found = results(_seeds(options), rules, max(options.jobs, 1))
-    for seed, result in found:
+    seed_results = results(_seeds(options), rules, max(options.jobs, 1))
+    for seed, result in seed_results:
         now = time.monotonic()
-        if options.minutes is not None and now - began > options.minutes * 60:
+        if options.minutes is not None and now - started_at > options.minutes * 60:
             break
         if now - reported_at > PROGRESS_SECONDS:
             reported_at = now
-            print(f"{runs} seeds to {seed}, {runs / (now - began):.1f} a second", file=sys.stderr)
+            print(f"{runs} seeds to {seed}, {runs / (now - started_at):.1f} a second", file=sys.stderr)
         runs += 1
         operations += result.operations
         counts.update(result.counts)
         if result.violation:
-            failed.append(seed)
-            if len(failed) <= SHOWN_MAX:
+            failed_seeds.append(seed)
+            if len(failed_seeds) <= SHOWN_MAX:
                 _explain(seed, result, rules, options.guard_off)
             if options.guard_off:
                 break
-    found.close()
-    took = time.monotonic() - began
+    seed_results.close()
+    elapsed_s = time.monotonic() - started_at
     print(table(counts))
-    if never := missing_events(counts):
-        print(f"never happened in {runs} seeds: {', '.join(never)}")
-    verdict = f"{len(failed)} broke a promise: {failed[:50]}" if failed else "no promise was broken"
-    print(f"{runs} seeds in {took:.0f} s, {operations} operations of clients: {verdict}")
-    return 1 if failed else 0
+    if missing := missing_events(counts):
+        print(f"never happened in {runs} seeds: {', '.join(missing)}")
+    verdict = f"{len(failed_seeds)} broke a promise: {failed_seeds[:50]}" if failed_seeds else "no promise was broken"
+    print(f"{runs} seeds in {elapsed_s:.0f} s, {operations} operations of clients: {verdict}")
+    return 1 if failed_seeds else 0
 
 
-def _one_by_one(options: argparse.Namespace, rules: Rules) -> int:
+def _run_sequentially(options: argparse.Namespace, rules: Rules) -> int:
     failed = False
     for seed in _seeds(options):
         plan = plan_of(seed, options.without, options.only)
@@ -124,19 +124,21 @@ def _one_by_one(options: argparse.Namespace, rules: Rules) -> int:
 
 def _explain(seed: int, result: Result, rules: Rules, guard_off: str | None) -> None:
     print(f"seed {seed}: {result.violation}")
-    shrunk = shrink(seed, lambda plan: run(plan, rules).violation)
-    again = f"./run sim --seeds {seed}" + (f" --guard-off {guard_off}" if guard_off else "")
-    print(f"  again:  {again} --show")
-    if shrunk.without:
-        again += f" --without {','.join(shrunk.without)}"
-    print(f"  fewer:  {again} --only {','.join(map(str, shrunk.only)) or ','} --show")
-    print(f"  then:   {shrunk.violation}")
-    print("  " + _describe_plan(shrunk.plan(seed)).replace("\n", "\n  "))
+    reduction = shrink(seed, lambda plan: run(plan, rules).violation)
+    command = f"./run sim --seeds {seed}" + (f" --guard-off {guard_off}" if guard_off else "")
+    print(f"  again:  {command} --show")
+    if reduction.without:
+        command += f" --without {','.join(reduction.without)}"
+    print(f"  fewer:  {command} --only {','.join(map(str, reduction.only)) or ','} --show")
+    print(f"  then:   {reduction.violation}")
+    print("  " + _describe_plan(reduction.plan(seed)).replace("\n", "\n  "))
 
 
 def _describe_plan(plan: Plan) -> str:
-    always = sorted(plan.classes - {fault.kind for fault in plan.faults})
-    lines = [f"plan of seed {plan.seed}: members {plan.names}, the first {plan.voters} vote; {', '.join(always)}"]
+    background_classes = sorted(plan.classes - {fault.kind for fault in plan.faults})
+    lines = [
+        f"plan of seed {plan.seed}: members {plan.names}, the first {plan.voters} vote; {', '.join(background_classes)}"
+    ]
     return "\n".join(lines + [f"  {fault}" for fault in plan.faults])
 
 

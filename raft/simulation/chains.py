@@ -1,6 +1,6 @@
 """Simulates a client that proposes chains: batches of writes to one register, each expecting the one before.
 
-Chains are not retried, because a retry would find the first part done. An unanswered write may or may not take effect.
+Chains are not retried, because a retry would find the first write done. An unanswered write may or may not take effect.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raft.simulation.plan import Plan
 from raft.transaction import TransactionBuilder, chained_version
 
 LENGTH_MAX = 4
-THINK_SECONDS = 0.4  # each chain is as much work as several clients'
+THINK_SECONDS = 0.4  # mean pause between chains; longer than other clients' because a chain has several writes
 
 
 @dataclass(eq=False)
@@ -34,9 +34,9 @@ class ChainClient:
     hosts: Hosts
     active: bool = True
     tasks: list[Task] = field(default_factory=list)
-    chain: list[Task] = field(default_factory=list)  # the one under way
+    chain: list[Task] = field(default_factory=list)  # the chain in progress
     _leader: str = ""
-    _refused: set[str] = field(default_factory=set)  # ids of requests that reached no log
+    _refused_ids: set[str] = field(default_factory=set)  # ids of requests that reached no log
 
     @property
     def task(self) -> Task | None:
@@ -47,24 +47,24 @@ class ChainClient:
         """Proposes the next chain to the last known leader or a random member."""
         if not self.active or self.chain:
             return
-        dice = self.dice
+        rng = self.dice
         register = self.dice.choice(REGISTERS)
         chain = self.chain
         transactions: list[Transaction] = []
-        for position in range(dice.randint(2, LENGTH_MAX)):
+        for position in range(rng.randint(2, LENGTH_MAX)):
             request_id = f"{self.name}-{len(self.tasks)}"
-            before = chain[-1].value if chain else None
+            previous_value = chain[-1].value if chain else None
             kind: Kind = "compare-and-set" if chain else "write"
             transactions.append(_transaction(request_id, register, position))
-            chain.append(Task(self, request_id, kind, register, request_id, before, b"", self.events.now))
+            chain.append(Task(self, request_id, kind, register, request_id, previous_value, b"", self.events.now))
             self.tasks.append(chain[-1])
-        member = self._leader if self._leader and dice.random() < 0.9 else dice.choice(self.plan.names)
+        member = self._leader if self._leader and rng.random() < 0.9 else rng.choice(self.plan.names)
         request = ProposeChain(tuple(Attempt(task, member) for task in chain), tuple(transactions))
-        self.events.after(dice.uniform(0.0005, 0.02), self._arrive, member, request, chain)
+        self.events.after(rng.uniform(0.0005, 0.02), self._arrive, member, request, chain)
         self.events.after(PATIENCE_SECONDS, self._on_chain_done, chain)
 
     def answered(self, attempt: Attempt, outcome: object, _seen: object) -> None:
-        """Handles the answer to one part of a chain, however late it is."""
+        """Handles the answer to one write of a chain, however late it is."""
         task = attempt.task
         if isinstance(outcome, TransactionResult):
             self._leader = attempt.member
@@ -74,8 +74,8 @@ class ChainClient:
                 raise Violation(f"{task.request_id}, a part of a chain, failed though nothing came between: {outcome}")
         elif isinstance(outcome, NotLeader | Unavailable):
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
-            self._refused.add(task.request_id)
-        if all(part.succeeded or part.request_id in self._refused for part in self.chain):
+            self._refused_ids.add(task.request_id)
+        if all(chain_task.succeeded or chain_task.request_id in self._refused_ids for chain_task in self.chain):
             self._on_chain_done(self.chain)
 
     def history(self) -> list[tuple[str, Operation]]:
@@ -86,13 +86,13 @@ class ChainClient:
                 Operation(task.invoked, task.returned, task.kind, task.value, task.expected, task.succeeded),
             )
             for task in self.tasks
-            if task.request_id not in self._refused
+            if task.request_id not in self._refused_ids
         ]
 
     def _arrive(self, member: str, request: ProposeChain, chain: list[Task]) -> None:
         if not self.hosts.ask(member, request):
             self._leader = ""
-            self._refused.update(task.request_id for task in chain)
+            self._refused_ids.update(task.request_id for task in chain)
             self._on_chain_done(chain)
 
     def _on_chain_done(self, chain: list[Task]) -> None:
@@ -102,11 +102,11 @@ class ChainClient:
 
 
 def _transaction(request_id: str, register: str, position: int) -> Transaction:
-    wanted = objects.Tenant(meta=objects.Meta(id=register, name=register), description=f"{request_id} ")
+    tenant = objects.Tenant(meta=objects.Meta(id=register, name=register), description=f"{request_id} ")
     builder = TransactionBuilder()
     if position:
-        wanted.meta.version = chained_version(position - 1)
-        builder.update(wanted)
+        tenant.meta.version = chained_version(position - 1)
+        builder.update(tenant)
     else:
-        builder.put(wanted)
+        builder.put(tenant)
     return builder.build(request_id, "chains", 1)

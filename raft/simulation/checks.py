@@ -27,7 +27,7 @@ class Checks:
 
     def __init__(self, members: dict[str, SimulatedMember], corruption: bool) -> None:
         self.committed: dict[int, tuple[int, bytes]] = {1: (0, b"\x01")}
-        self.commit_index = 1  # the newest of all members
+        self.commit_index = 1  # the highest commit index of any member
         self.leaders: dict[int, str] = {}
         self.acknowledged = 0
         self._members = members
@@ -43,17 +43,17 @@ class Checks:
         consensus = driver.consensus
         algorithm = consensus.algorithm
         if consensus.leads:
-            self._leader(member.name, driver)
-            self._acknowledgements(member.name, driver)
-        commit = algorithm.commit_index()
-        if commit > member.commit_seen or turn.restored:
-            self._commits(member, driver, commit)
+            self._check_leader(member.name, driver)
+            self._check_acknowledgements(member.name, driver)
+        commit_index = algorithm.commit_index()
+        if commit_index > member.commit_seen or turn.restored:
+            self._check_commits(member, driver, commit_index)
         member.membership_seen = driver.journal.membership
         if algorithm.applied_index() != member.applied_seen or turn.restored:
             self.applied(member, driver)
         for receiver, message in turn.outbox:
             if isinstance(message, Vote):
-                self._vote(member.name, driver, receiver, message)
+                self._check_vote(member.name, driver, receiver, message)
         for ticket, outcome in turn.answers:
             if isinstance(outcome, TransactionResult):
                 self._check_answer(ticket, outcome, algorithm.applied_index())
@@ -70,16 +70,16 @@ class Checks:
     def after_failed_turn(self, member: SimulatedMember, driver: Driver) -> None:
         """Records the durable entries that a member had committed when a fault ended its turn.
 
-        It told nobody, but may report them after a restart, when the membership may have changed.
+        The member has told nobody of them, but may report them after a restart, when the membership may have changed.
         """
         journal = driver.journal
-        commit = driver.consensus.algorithm.commit_index()
-        while commit > member.commit_seen:
-            term = journal.term_at(commit)
-            if term is not None and member.holds(commit, term, journal.log_id):
-                self._commits(member, driver, commit)
+        commit_index = driver.consensus.algorithm.commit_index()
+        while commit_index > member.commit_seen:
+            term = journal.term_at(commit_index)
+            if term is not None and member.holds(commit_index, term, journal.log_id):
+                self._check_commits(member, driver, commit_index)
                 return
-            commit -= 1
+            commit_index -= 1
 
     def applied(self, member: SimulatedMember, driver: Driver) -> None:
         """Checks that the member's store equals the result of applying the committed entries."""
@@ -87,19 +87,19 @@ class Checks:
         if index < member.applied_seen:
             raise Violation(f"{member.name} went back from applied entry {member.applied_seen} to {index}")
         member.applied_seen = index
-        if (used := feature_level_of(driver.store)) > member.settings.feature_level:
-            raise Violation(f"{member.name} goes on at feature level {used} with a build that does not know it")
+        if (level := feature_level_of(driver.store)) > member.settings.feature_level:
+            raise Violation(f"{member.name} goes on at feature level {level} with a build that does not know it")
         self._replay()
-        wanted = self._digests.get(index)
-        if wanted is None:
+        expected = self._digests.get(index)
+        if expected is None:
             raise Violation(f"{member.name} applied entry {index}, which nobody had committed")
-        found = _digest(driver.store)
-        if found != wanted:
-            raise Violation(f"{member.name} after entry {index} has {found}, the committed log makes {wanted}")
+        actual = _digest(driver.store)
+        if actual != expected:
+            raise Violation(f"{member.name} after entry {index} has {actual}, the committed log makes {expected}")
 
     # ---- invariants ---------------------------------------------------------------------------
 
-    def _leader(self, name: str, driver: Driver) -> None:
+    def _check_leader(self, name: str, driver: Driver) -> None:
         term = driver.consensus.algorithm.term()
         if self.leaders.get(term) == name:
             return
@@ -107,53 +107,59 @@ class Checks:
             raise Violation(f"two leaders in term {term}: {self.leaders[term]} and {name}")
         self.leaders[term] = name
         voters = driver.consensus.voters
-        given = {
+        supporters = {
             voter for voter in voters if self._votes.get((term, voter, driver.consensus.log_ids[voter])) == name
         } | {name}
-        if 2 * len(given) <= len(voters):
-            raise Violation(f"{name} leads term {term} by the votes of {sorted(given)} out of {sorted(voters)}")
-        newest, _ = self.committed[self.commit_index]
+        if 2 * len(supporters) <= len(voters):
+            raise Violation(f"{name} leads term {term} by the votes of {sorted(supporters)} out of {sorted(voters)}")
+        committed_term, _ = self.committed[self.commit_index]
         journal = driver.journal
-        if newest > term:
-            return  # elected by late votes when another leads already; it can commit nothing
-        if self.commit_index >= journal.first_index and journal.term_at(self.commit_index) != newest:
+        if committed_term > term:
+            return  # elected by late votes while another member already leads, so it cannot commit anything
+        if self.commit_index >= journal.first_index and journal.term_at(self.commit_index) != committed_term:
             raise Violation(f"{name} leads term {term} without the committed entry {self.commit_index}")
 
-    def _acknowledgements(self, name: str, driver: Driver) -> None:
+    def _check_acknowledgements(self, name: str, driver: Driver) -> None:
         """Checks that followers hold what the leader believes they hold, unless a newer leader replaced it."""
         algorithm = driver.consensus.algorithm
         journal = driver.journal
-        for other in driver.consensus.voters:
-            if other == name:
+        for voter in driver.consensus.voters:
+            if voter == name:
                 continue
-            matched = algorithm.match_index(other)
-            follower = self._members[other].driver
-            term = journal.term_at(matched)
+            match_index = algorithm.match_index(voter)
+            follower = self._members[voter].driver
+            term = journal.term_at(match_index)
             if term is None or follower is None or follower.consensus.algorithm.term() > algorithm.term():
                 continue
-            if not self._members[other].holds(matched, term, driver.consensus.log_ids[other]):
-                raise Violation(f"{name} believes that {other} has entry {matched} of term {term}, which it has not")
+            if not self._members[voter].holds(match_index, term, driver.consensus.log_ids[voter]):
+                raise Violation(
+                    f"{name} believes that {voter} has entry {match_index} of term {term}, which it has not"
+                )
 
-    def _commits(self, member: SimulatedMember, driver: Driver, commit: int) -> None:
+    def _check_commits(self, member: SimulatedMember, driver: Driver, commit_index: int) -> None:
         journal = driver.journal
-        for index in range(max(member.commit_seen + 1, journal.first_index + 1), commit + 1):
+        for index in range(max(member.commit_seen + 1, journal.first_index + 1), commit_index + 1):
             command, _, term = journal.entries(index, 1)[0]
-            known = self.committed.setdefault(index, (term, command))
-            if known != (term, command):
-                raise Violation(f"{member.name} committed another entry {index} (term {term}) than term {known[0]}'s")
-        member.commit_seen = commit
-        if commit <= self.commit_index:
+            recorded = self.committed.setdefault(index, (term, command))
+            if recorded != (term, command):
+                raise Violation(
+                    f"{member.name} committed another entry {index} (term {term}) than term {recorded[0]}'s"
+                )
+        member.commit_seen = commit_index
+        if commit_index <= self.commit_index:
             return
-        if commit not in self.committed:
-            raise Violation(f"{member.name} says that {commit} is committed, which no leader had committed")
-        term, _ = self.committed[commit]
+        if commit_index not in self.committed:
+            raise Violation(f"{member.name} says that {commit_index} is committed, which no leader had committed")
+        term, _ = self.committed[commit_index]
         # A leader may have committed and then begun a change of the membership in the same turn.
         memberships = (member.membership_seen or journal.membership, journal.membership)
-        if not any(self._majority_holds(membership, commit, term) for membership in memberships):
+        if not any(self._majority_holds(membership, commit_index, term) for membership in memberships):
             voters = [peer.node_id for peer in journal.membership]
-            holders = [peer.node_id for peer in journal.membership if self._holds(peer, commit, term)]
-            raise Violation(f"{member.name} committed entry {commit} that only {holders} of {voters} have on disk")
-        self.commit_index = commit
+            holders = [peer.node_id for peer in journal.membership if self._holds(peer, commit_index, term)]
+            raise Violation(
+                f"{member.name} committed entry {commit_index} that only {holders} of {voters} have on disk"
+            )
+        self.commit_index = commit_index
 
     def _majority_holds(self, membership: tuple[Peer, ...], index: int, term: int) -> bool:
         return 2 * sum(self._holds(peer, index, term) for peer in membership) > len(membership)
@@ -161,19 +167,19 @@ class Checks:
     def _holds(self, peer: Peer, index: int, term: int) -> bool:
         return self._members[peer.node_id].holds(index, term, peer.log_id)
 
-    def _vote(self, name: str, driver: Driver, receiver: str, vote: Vote) -> None:
+    def _check_vote(self, name: str, driver: Driver, receiver: str, vote: Vote) -> None:
         if vote.rehearsal:
             return
         if not driver.journal.membership:
             raise Violation(f"{name} voted for {receiver} in term {vote.term} and knows no membership")
-        first = self._votes.setdefault((vote.term, name, driver.journal.log_id), receiver)
-        if first != receiver or self.leaders.get(vote.term) == name:
-            raise Violation(f"{name} voted twice in term {vote.term}: for {first} and for {receiver}")
+        first_candidate = self._votes.setdefault((vote.term, name, driver.journal.log_id), receiver)
+        if first_candidate != receiver or self.leaders.get(vote.term) == name:
+            raise Violation(f"{name} voted twice in term {vote.term}: for {first_candidate} and for {receiver}")
 
-    def _check_answer(self, ticket: object, outcome: TransactionResult, applied: int) -> None:
+    def _check_answer(self, ticket: object, outcome: TransactionResult, applied_index: int) -> None:
         self.acknowledged += 1
         request_id = ticket.request_id if isinstance(ticket, Attempt) else str(ticket)
-        if outcome.revision > applied:
+        if outcome.revision > applied_index:
             raise Violation(f"{request_id} was answered with revision {outcome.revision} before it was applied")
         if outcome.code == TransactionResult.OK and self._effects.get(request_id) != outcome.revision:
             raise Violation(
@@ -182,14 +188,14 @@ class Checks:
             )
 
     def _replay(self) -> None:
-        while (following := self._reference_index + 1) in self.committed:
-            _, command = self.committed[following]
+        while (next_index := self._reference_index + 1) in self.committed:
+            _, command = self.committed[next_index]
             if command[0] == TRANSACTION:
-                self._replay_one(command, following)
-            self._reference_index = following
-            self._digests[following] = self._digests.get(following) or self._digests[following - 1]
+                self._replay_transaction(command, next_index)
+            self._reference_index = next_index
+            self._digests[next_index] = self._digests.get(next_index) or self._digests[next_index - 1]
 
-    def _replay_one(self, command: bytes, index: int) -> None:
+    def _replay_transaction(self, command: bytes, index: int) -> None:
         try:
             transaction = Transaction.FromString(command[1:])
         except DecodeError:
@@ -204,5 +210,7 @@ class Checks:
 
 def _digest(store: Store) -> Digest:
     """Returns the ids, versions and values of the registers that the simulated clients use."""
-    found = [(tenant.meta.id, tenant.meta.version, tenant.description[:40]) for tenant in store.table(objects.Tenant)]
-    return tuple(sorted(found))
+    registers = [
+        (tenant.meta.id, tenant.meta.version, tenant.description[:40]) for tenant in store.table(objects.Tenant)
+    ]
+    return tuple(sorted(registers))

@@ -22,8 +22,8 @@ from raft.simulation.plan import Plan
 from raft.transaction import TransactionBuilder
 
 REGISTERS = ("r1", "r2", "r3")
-PATIENCE_SECONDS = 1.0
-THINK_SECONDS = 0.08
+PATIENCE_SECONDS = 1.0  # how long a client waits for an answer
+THINK_SECONDS = 0.08  # mean pause between operations
 GIVES_UP_SHARE = 0.03  # probability of giving up after a failed attempt
 LARGE_CHARACTERS = 6000
 POISON = bytes([TRANSACTION]) + b"\xff"  # prefix of an unparsable command
@@ -59,14 +59,14 @@ class Task:
     invoked: float
     returned: float = FOREVER
     succeeded: bool | None = None
-    poison: bool = False
+    poison: bool = False  # the command is deliberately unparsable
 
 
 @dataclass(eq=False)
 class Probe:
     """Serves as the ticket of a linearizable read, so that the checks can detect a stale answer."""
 
-    committed_before: int = field(default=0, kw_only=True)  # newest committed entry of the cluster when it arrived
+    committed_before: int = field(default=0, kw_only=True)  # the cluster's commit index when the read arrived
 
 
 @dataclass(eq=False)
@@ -102,34 +102,34 @@ class Client:
         if not self.active or self.task is not None:
             return
         number = len(self.tasks)
-        dice = self.dice
-        register = dice.choice(REGISTERS)
+        rng = self.dice
+        register = rng.choice(REGISTERS)
         request_id = f"{self.name}-{number}"
-        kind: Kind = dice.choice(("read", "write", "compare-and-set", "compare-and-set"))
-        known, version = self._seen.get(register, (None, 0))
+        kind: Kind = rng.choice(("read", "write", "compare-and-set", "compare-and-set"))
+        last_value, version = self._seen.get(register, (None, 0))
         value = None
         command = b""
         poison = False
         if kind != "read":
             value = request_id
-            filling = "." * LARGE_CHARACTERS if dice.random() < self.plan.large_share else ""
-            wanted = objects.Tenant(meta=objects.Meta(id=register, name=register), description=f"{value} {filling}")
+            padding = "." * LARGE_CHARACTERS if rng.random() < self.plan.large_share else ""
+            tenant = objects.Tenant(meta=objects.Meta(id=register, name=register), description=f"{value} {padding}")
             builder = TransactionBuilder()
             if kind == "write":
-                builder.put(wanted)
+                builder.put(tenant)
             elif version:
-                wanted.meta.version = version
-                builder.update(wanted)
+                tenant.meta.version = version
+                builder.update(tenant)
             else:
-                builder.create(wanted)
+                builder.create(tenant)
             command = transaction_command(builder.build(request_id, self.name, 1))
-            poison = dice.random() < self.plan.poison_share
+            poison = rng.random() < self.plan.poison_share
             if poison:
-                command = POISON + b"\xff" * dice.randint(0, 8)
-        expected = known if kind == "compare-and-set" else None
+                command = POISON + b"\xff" * rng.randint(0, 8)
+        expected = last_value if kind == "compare-and-set" else None
         self.task = Task(self, request_id, kind, register, value, expected, command, self.events.now, poison=poison)
         self.tasks.append(self.task)
-        self._try(self.task)
+        self._send_attempt(self.task)
 
     def answered(self, attempt: Attempt, outcome: object, seen: tuple[str | None, int]) -> None:
         """Handles an answer. For a read, `seen` is the register's value and version."""
@@ -150,7 +150,7 @@ class Client:
             self._on_done(task)
         else:
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
-            self.events.after(self.dice.uniform(0.01, 0.15), self._try_again, task, self._attempts)
+            self.events.after(self.dice.uniform(0.01, 0.15), self._retry, task, self._attempts)
 
     def history(self) -> list[tuple[str, Operation]]:
         """Returns the operations with their registers, except unanswered reads and unparsable commands."""
@@ -168,22 +168,22 @@ class Client:
         self.task = None
         self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
 
-    def _try(self, task: Task) -> None:
+    def _send_attempt(self, task: Task) -> None:
         self._attempts += 1
-        twice = self.dice.random() < 0.05
-        for _ in range(2 if twice else 1):
+        send_twice = self.dice.random() < 0.05
+        for _ in range(2 if send_twice else 1):
             member = self._leader if self._leader and self.dice.random() < 0.9 else self.dice.choice(self.plan.names)
             attempt = Attempt(task, member)
             request = ReadBarrier(attempt) if task.kind == "read" else Propose(attempt, task.command)
             self.events.after(self.dice.uniform(0.0005, 0.02), self._arrive, member, request, task, self._attempts)
-        self.events.after(PATIENCE_SECONDS, self._try_again, task, self._attempts)
+        self.events.after(PATIENCE_SECONDS, self._retry, task, self._attempts)
 
     def _arrive(self, member: str, request: Request, task: Task, attempts: int) -> None:
         if not self.hosts.ask(member, request):
             self._leader = ""
-            self.events.after(self.dice.uniform(0.01, 0.1), self._try_again, task, attempts)
+            self.events.after(self.dice.uniform(0.01, 0.1), self._retry, task, attempts)
 
-    def _try_again(self, task: Task, attempts: int) -> None:
+    def _retry(self, task: Task, attempts: int) -> None:
         if task is not self.task or attempts != self._attempts:
             return
         if self.active and self.dice.random() < GIVES_UP_SHARE:
@@ -191,7 +191,7 @@ class Client:
             self.task = None
             self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
             return
-        self._try(task)
+        self._send_attempt(task)
 
 
 def register_of(driver: Driver, register: str) -> tuple[str | None, int]:

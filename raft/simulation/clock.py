@@ -10,21 +10,21 @@ class Clock:
 
     def __init__(self, rate: float = 1.0) -> None:
         self.rate = rate
-        self._ahead = FIRST_SECONDS
+        self._offset = FIRST_SECONDS
 
     def read(self, now: float) -> float:
         """Converts simulation time to this clock's time."""
-        return now * self.rate + self._ahead
+        return now * self.rate + self._offset
 
-    def when(self, shown: float) -> float:
+    def when(self, local_time: float) -> float:
         """Converts this clock's time to simulation time."""
-        return (shown - self._ahead) / self.rate
+        return (local_time - self._offset) / self.rate
 
     def jump(self, seconds: float) -> None:
         """Jumps ahead, as if the machine had been suspended."""
-        self._ahead += seconds
+        self._offset += seconds
 
     def calm(self, now: float) -> None:
         """Ends the drift, without changing the current reading."""
-        self._ahead = self.read(now) - now
+        self._offset = self.read(now) - now
         self.rate = 1.0

@@ -27,9 +27,9 @@ from raft.simulation.plan import Plan
 TURN_SECONDS = (0.0003, 0.0015)  # how long a turn takes
 RESTART_SECONDS = 0.3  # after an error that a restart may cure
 RECONNECT_SECONDS = (0.005, 0.2)
-STRANGER = "zz"
-NEWER_LEVEL = FEATURE_LEVEL + 1  # what the newest build of a simulated cluster knows
-UPGRADE_SHARE = 0.5
+STRANGER = "zz"  # the id of a sender that is not a member
+NEWER_LEVEL = FEATURE_LEVEL + 1  # the feature level of the newer build in a simulated cluster
+UPGRADE_SHARE = 0.5  # probability that a member is upgraded when it stops because its build is too old
 
 
 class Cluster:
@@ -49,21 +49,21 @@ class Cluster:
             plan.codec,
             self.counts,
             self._arrive,
-            self._way_changed,
+            self._on_connection_change,
         )
-        self.members = {name: self._member(name, rules) for name in plan.names}
+        self.members = {name: self._create_member(name, rules) for name in plan.names}
         self.checks = Checks(self.members, plan.weather.corruption > 0)
         for member in self.members.values():
             self.start(member)
 
-    def _member(self, name: str, rules: Rules) -> SimulatedMember:
+    def _create_member(self, name: str, rules: Rules) -> SimulatedMember:
         plan = self.plan
         level = FEATURE_LEVEL if name in plan.older else NEWER_LEVEL
         settings = RaftSettings(NOWHERE, name, "", 1, feature_level=level, **plan.settings)  # type: ignore[arg-type]
         content = initial_database(plan.voters, name) if plan.names.index(name) < plan.voters else initial_database(0)
-        dice = random.Random(f"member {name} {plan.seed}")
-        disk = FileDisk(content, dice) if plan.real_files else Disk(content)
-        return SimulatedMember(name, settings, disk, Clock(plan.drift[name]), dice, rules)
+        rng = random.Random(f"member {name} {plan.seed}")
+        disk = FileDisk(content, rng) if plan.real_files else Disk(content)
+        return SimulatedMember(name, settings, disk, Clock(plan.drift[name]), rng, rules)
 
     def note(self, text: str) -> None:
         """Prints a line if tracing is on."""
@@ -87,7 +87,7 @@ class Cluster:
             self._cut_in_write(member, RESTART_SECONDS)
             return
         except LevelUnknown as fault:
-            self._too_old(member, fault)
+            self._stop_old_build(member, fault)
             return
         except MemberFault as fault:
             raise Violation(f"{member.name} does not start: {fault}") from fault
@@ -114,18 +114,18 @@ class Cluster:
         self.note(f"{member.name} loses power for {seconds:.2f} s")
         self.counts["power cuts"] += 1
         member.disk.lose_power()
-        self._down(member, seconds)
+        self._take_down(member, seconds)
 
-    def stop(self, member: SimulatedMember, seconds: float, why: str) -> None:
+    def stop(self, member: SimulatedMember, seconds: float, reason: str) -> None:
         """Stops a member cleanly, as for a restart or an error that it detected itself."""
-        self.note(f"{member.name} stops for {seconds:.2f} s: {why}")
+        self.note(f"{member.name} stops for {seconds:.2f} s: {reason}")
         if member.driver is not None:
             for ticket, outcome in member.driver.close(write=False):
                 self._answer(member, ticket, outcome, (None, 0))
         member.disk.lose_power()
-        self._down(member, seconds)
+        self._take_down(member, seconds)
 
-    def _too_old(self, member: SimulatedMember, fault: LevelUnknown) -> None:
+    def _stop_old_build(self, member: SimulatedMember, fault: LevelUnknown) -> None:
         """Stops a member whose build is too old. It may restart several times before it is upgraded."""
         if member.settings.feature_level >= NEWER_LEVEL:
             raise Violation(f"{member.name} stops: {fault}") from fault
@@ -142,8 +142,8 @@ class Cluster:
         """Restarts a host with an empty disk. Returns False if it is down, or if no majority of logs would remain."""
         for other in self.members.values():
             membership = other.driver.journal.membership if other.driver is not None else other.membership_seen
-            lost = [peer for peer in membership if self.lost(peer) or peer.node_id == member.name]
-            if membership and 2 * len(lost) >= len(membership):
+            lost_voters = [peer for peer in membership if self.lost(peer) or peer.node_id == member.name]
+            if membership and 2 * len(lost_voters) >= len(membership):
                 return False
         if member.driver is None:
             return False
@@ -155,10 +155,10 @@ class Cluster:
         return True
 
     def lost(self, peer: Peer) -> bool:
-        """Returns whether the log that has this vote is gone."""
+        """Returns whether the voter has lost the log to which its vote is tied."""
         return self.members[peer.node_id].log_id != peer.log_id
 
-    def _down(self, member: SimulatedMember, seconds: float) -> None:
+    def _take_down(self, member: SimulatedMember, seconds: float) -> None:
         member.stop()
         for other in self.members.values():
             if other is not member:
@@ -207,23 +207,23 @@ class Cluster:
         else:
             turn = Turn()
         self.counts["snapshots installed"] += turn.restored
-        took = self.dice.uniform(*TURN_SECONDS)
+        duration_s = self.dice.uniform(*TURN_SECONDS)
         if member.slow_until > now and member.disk.writes > writes:
-            took += member.slow_seconds
+            duration_s += member.slow_seconds
             self.counts["slow writes"] += 1
         if member.sluggish_until > now:
-            took += member.sluggish_seconds
+            duration_s += member.sluggish_seconds
             self.counts["slow turns"] += 1
-        member.busy_until = now + took
+        member.busy_until = now + duration_s
         member.turn_at = NEVER
         if self.trace:
-            self._tell(member, driver)
+            self._trace_role(member, driver)
         if turn.outbox or turn.answers:
-            answers = [(ticket, outcome, self._seen(driver, ticket)) for ticket, outcome in turn.answers]
+            answers = [(ticket, outcome, self._read_register(driver, ticket)) for ticket, outcome in turn.answers]
             self.events.at(member.busy_until, self._release, member, member.life, turn, answers)
         self.schedule(member)
 
-    def _run_turn(self, member: SimulatedMember, driver: Driver, local: float) -> Turn | None:
+    def _run_turn(self, member: SimulatedMember, driver: Driver, local_time: float) -> Turn | None:
         """Runs a turn. Returns None if the delivered messages need none, as in raft/worker.py."""
         messages_only = not (member.ways or member.requests)
         for other, up in member.ways:
@@ -235,24 +235,24 @@ class Cluster:
         member.requests = []
         for sender, message in inbox:
             if isinstance(message, VoteRequest):
-                self._deliver_vote_request(driver, sender, message, local)
+                self._deliver_vote_request(driver, sender, message, local_time)
             else:
-                driver.deliver(sender, message, local)
+                driver.deliver(sender, message, local_time)
         for request in requests:
             driver.request(request)
-        if messages_only and inbox and driver.idle(local):
+        if messages_only and inbox and driver.idle(local_time):
             return None
-        return self._turn_and_send(member, driver, local)
+        return self._turn_and_send(member, driver, local_time)
 
-    def _turn_and_send(self, member: SimulatedMember, driver: Driver, local: float) -> Turn:
+    def _turn_and_send(self, member: SimulatedMember, driver: Driver, local_time: float) -> Turn:
         """Runs a turn, sending a leader's entries before they are written to disk."""
-        later: Outbox = []
+        deferred_messages: Outbox = []
         member.sent_early = 0
 
         def send(messages: Outbox) -> None:
-            early = driver.journal.dirty and all(isinstance(message, Append) for _, message in messages)
-            if not early:
-                later.extend(messages)
+            is_early = driver.journal.dirty and all(isinstance(message, Append) for _, message in messages)
+            if not is_early:
+                deferred_messages.extend(messages)
                 return
             for receiver, message in messages:
                 if member.cut_in_send == 0:
@@ -263,8 +263,8 @@ class Cluster:
                 self.counts["messages before the sender's own write"] += 1
                 self.network.send(member.name, receiver, message)
 
-        turn = driver.turn(local, send)
-        turn.outbox = later
+        turn = driver.turn(local_time, send)
+        turn.outbox = deferred_messages
         return turn
 
     def _turn_failed(self, member: SimulatedMember, fault: PowerCut | MemberFault) -> None:
@@ -272,13 +272,13 @@ class Cluster:
             self._cut_in_write(member, member.dark_seconds)
             return
         if isinstance(fault, LevelUnknown):
-            self._too_old(member, fault)
+            self._stop_old_build(member, fault)
             return
         if not member.disk.broken:
             raise Violation(f"{member.name} stops: {fault}") from fault
-        full = isinstance(fault, DiskFull)
-        self.counts["stops for a full disk" if full else "stops for a disk's error"] += 1
-        self.stop(member, RESTART_SECONDS if full else member.dark_seconds, str(fault))
+        is_disk_full = isinstance(fault, DiskFull)
+        self.counts["stops for a full disk" if is_disk_full else "stops for a disk's error"] += 1
+        self.stop(member, RESTART_SECONDS if is_disk_full else member.dark_seconds, str(fault))
 
     def _cut_in_write(self, member: SimulatedMember, seconds: float) -> None:
         if member.disk.cut_at:
@@ -286,16 +286,16 @@ class Cluster:
             self.counts["power cuts after early messages"] += member.sent_early > 0
         self.power_cut(member, seconds)
 
-    def _deliver_vote_request(self, driver: Driver, sender: str, request: VoteRequest, local: float) -> None:
+    def _deliver_vote_request(self, driver: Driver, sender: str, request: VoteRequest, local_time: float) -> None:
         """Delivers a vote request, and checks that a repeated request gets the same vote again."""
         consensus = driver.consensus
         already_granted = (
             not request.rehearsal
             and (request.term, sender) == (consensus.algorithm.term(), consensus.algorithm.voted_for())
-            and (request.handed_over or not consensus.quorum(local))
+            and (request.handed_over or not consensus.quorum(local_time))
             and consensus.algorithm.role() != "leader"
         )
-        driver.deliver(sender, request, local)
+        driver.deliver(sender, request, local_time)
         if already_granted and (sender, Vote(request.term)) not in consensus.outbox:
             raise Violation(f"{sender} asked again for a vote that it had in term {request.term} and got no answer")
 
@@ -313,23 +313,23 @@ class Cluster:
                 return
             member.cut_in_send -= member.cut_in_send > 0
             self.network.send(member.name, receiver, message)
-        for ticket, outcome, seen in answers:
-            self._answer(member, ticket, outcome, seen)
+        for ticket, outcome, register_state in answers:
+            self._answer(member, ticket, outcome, register_state)
 
     @staticmethod
-    def _seen(driver: Driver, ticket: object) -> tuple[str | None, int]:
+    def _read_register(driver: Driver, ticket: object) -> tuple[str | None, int]:
         if isinstance(ticket, Attempt) and ticket.task.kind == "read":
             return register_of(driver, ticket.task.register)
         return None, 0
 
-    def _answer(self, member: SimulatedMember, ticket: object, outcome: object, seen: object) -> None:
+    def _answer(self, member: SimulatedMember, ticket: object, outcome: object, register_state: object) -> None:
         if isinstance(ticket, Attempt):
             delay = self.dice.uniform(0.0005, 0.02)
-            self.events.after(delay, ticket.task.client.answered, ticket, outcome, seen)
+            self.events.after(delay, ticket.task.client.answered, ticket, outcome, register_state)
         else:
             self.note(f"{member.name} to {ticket}: {outcome or 'done'}")
 
-    # ---- what arrives -------------------------------------------------------------------------
+    # ---- incoming messages and requests -------------------------------------------------------
 
     def _arrive(self, sender: str, receiver: str, message: Message) -> None:
         member = self.members.get(receiver)
@@ -337,7 +337,7 @@ class Cluster:
             member.inbox.append((sender, message))
             self.schedule(member)
 
-    def _way_changed(self, sender: str, receiver: str, up: bool) -> None:
+    def _on_connection_change(self, sender: str, receiver: str, up: bool) -> None:
         member = self.members[sender]
         if member.driver is not None:
             member.ways.append((receiver, up))
@@ -351,7 +351,8 @@ class Cluster:
         member = self.members[name]
         if member.driver is None:
             return False
-        for ticket in request.tickets if isinstance(request, ProposeChain) else (request.ticket,):
+        tickets = request.tickets if isinstance(request, ProposeChain) else (request.ticket,)
+        for ticket in tickets:
             if isinstance(ticket, Probe):
                 ticket.committed_before = self.checks.commit_index
         member.requests.append(request)
@@ -362,17 +363,18 @@ class Cluster:
 
     def leader(self) -> SimulatedMember | None:
         """Returns the leader of the newest term, if any."""
-        found = None
-        newest = -1
+        newest_leader = None
+        newest_term = -1
         for member in self.members.values():
             if member.driver is not None and member.driver.consensus.leads:
                 term = member.driver.consensus.algorithm.term()
-                if term > newest:
-                    found = member
-                    newest = term
-        return found
+                if term > newest_term:
+                    newest_leader = member
+                    newest_term = term
+        return newest_leader
 
-    def _tell(self, member: SimulatedMember, driver: Driver) -> None:
+    def _trace_role(self, member: SimulatedMember, driver: Driver) -> None:
+        """Prints the member's role, term and leader if they have changed."""
         consensus = driver.consensus
         state = (consensus.role(), consensus.algorithm.term(), consensus.algorithm.leader_id())
         if state != member.told:

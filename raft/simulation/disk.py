@@ -21,6 +21,7 @@ from raft.journal import Journal
 from raft.settings import Peer
 
 FIRST_TERM = 1
+# For each table, a column that its checksum covers.
 SUMMED = {
     "raft_log": "command",
     "raft_state": "voted_for",
@@ -42,8 +43,8 @@ class Disk:
     full: bool = False
     error_next: bool = False  # the next commit fails
     cut_in_statements: int = 0  # statements until the power is cut; 0: never
-    kept: bool = False  # whether the commit that was hit got to the disk
-    broken: bool = False  # an error was reported: the member may stop
+    kept: bool = False  # whether a commit that a fault interrupts still reaches the disk
+    broken: bool = False  # an error was reported, so the member is allowed to stop
     writes: int = 0
     torn: int = 0  # cuts that left some sectors of a write old and some new
     cut_at: str = ""  # the statement at which the power was cut
@@ -54,7 +55,7 @@ class Disk:
 
     @property
     def database(self) -> sqlite3.Connection:
-        """Returns this disk in the role of a driver's connection."""
+        """Returns this disk, typed as the SQLite connection that a driver expects."""
         return cast(sqlite3.Connection, self)
 
     def lose_power(self) -> None:
@@ -78,26 +79,26 @@ class Disk:
         """Returns the terms by index of the entries that a restart would find."""
         return dict(self._connection.execute("select log_index, term from raft_log"))
 
-    def rotten(self, dice: random.Random, cut_off: bool) -> sqlite3.Connection | None:
+    def rotten(self, rng: random.Random, cut_off: bool) -> sqlite3.Connection | None:
         """Returns a copy with a corrupt row or, with `cut_off`, a truncated log. Returns None if it found no row."""
         copy = _in_memory(self._connection.serialize())
         state = copy.execute("select commit_index from raft_state").fetchone()
         applied = copy.execute("select applied_index from store_state").fetchone()
         if state is not None and cut_off:
-            lowest = applied[0] if applied is not None else 1
-            if lowest < state[0]:
-                copy.execute("delete from raft_log where log_index > ?", (dice.randrange(lowest, state[0]),))
+            applied_index = applied[0] if applied is not None else 1
+            if applied_index < state[0]:
+                copy.execute("delete from raft_log where log_index > ?", (rng.randrange(applied_index, state[0]),))
                 return copy
-        table = dice.choice(sorted(SUMMED))
-        rows = copy.execute(f"select rowid, crc from {table}" if table != "tenants" else "select id, crc from tenants")  # noqa: S608
-        found = rows.fetchall()
-        if not found:
+        table = rng.choice(sorted(SUMMED))
+        query = f"select rowid, crc from {table}" if table != "tenants" else "select id, crc from tenants"  # noqa: S608
+        rows = copy.execute(query).fetchall()
+        if not rows:
             copy.close()
             return None
-        key, crc = dice.choice(found)
+        key, crc = rng.choice(rows)
         column = "id" if table == "tenants" else "rowid"
-        if dice.random() < 0.5:
-            copy.execute(f"update {table} set crc = ? where {column} = ?", (crc ^ 1 << dice.randrange(32), key))  # noqa: S608
+        if rng.random() < 0.5:
+            copy.execute(f"update {table} set crc = ? where {column} = ?", (crc ^ 1 << rng.randrange(32), key))  # noqa: S608
         else:
             blob = SUMMED[table]
             copy.execute(
@@ -108,7 +109,7 @@ class Disk:
             )
         return copy
 
-    # ---- what a driver calls ------------------------------------------------------------------
+    # ---- the connection methods that a driver calls -------------------------------------------
 
     @property
     def in_transaction(self) -> bool:

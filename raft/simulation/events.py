@@ -18,7 +18,7 @@ class Events:
         self._count = 0
 
     def at(self, when: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Calls `action` at `when`, or next if that has passed; in order of the calls where times are equal."""
+        """Calls `action` at `when`, or next if that has passed. Actions with equal times run in the order added."""
         self._count += 1
         heapq.heappush(self._queue, (max(when, self.now), self._count, action, arguments))
 
@@ -28,13 +28,13 @@ class Events:
     def run_until(self, end: float, condition: Callable[[], bool] | None = None) -> bool:
         """Runs until `end` or until `condition` holds, and returns whether it holds."""
         queue = self._queue
-        look_at = self.now
+        check_at = self.now
         while queue and queue[0][0] <= end:
             self.now, _, action, arguments = heapq.heappop(queue)
             action(*arguments)
-            if condition is not None and self.now >= look_at:
+            if condition is not None and self.now >= check_at:
                 if condition():
                     return True
-                look_at = self.now + LOOK_SECONDS
+                check_at = self.now + LOOK_SECONDS
         self.now = end
         return condition is not None and condition()

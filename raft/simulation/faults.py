@@ -19,17 +19,17 @@ from raft.simulation.member import SimulatedMember
 from raft.simulation.plan import Fault
 from raft.transaction import TransactionBuilder
 
-STRANGER_SECONDS = 0.15
+STRANGER_SECONDS = 0.15  # interval of messages from a non-member
 BURST_REQUESTS = 120
-ECHO_MESSAGES = 200
+ECHO_MESSAGES = 200  # old messages that are delivered again
 PROBES = 25  # linearizable reads sent to an isolated leader
 VOTERS_MIN = 3
-STATEMENTS_OF_WRITE = 8  # few writes of a leader have more
+STATEMENTS_OF_WRITE = 8  # a leader's disk write rarely has more SQL statements
 FOLLOW_AFTER_SECONDS = 0.5
 REPAIR_SECONDS = (0.3, 3.0)
 REPAIR_AGAIN_SECONDS = 0.5
 LEVEL_AGAIN_SECONDS = 0.5
-FOLLOW_SHARE = 0.4  # of the changes that concern a member without a vote
+FOLLOW_SHARE = 0.4  # share of Follow requests among the changes that concern a member without a vote
 
 
 class Faults:
@@ -39,23 +39,23 @@ class Faults:
         self._cluster = cluster
         self._events = cluster.events
         self._plan = cluster.plan
-        self._dice = random.Random(f"faults {self._plan.seed}")
-        self._over = False
+        self._rng = random.Random(f"faults {self._plan.seed}")
+        self._ended = False
         self._bursts = 0
         self.repairing: set[str] = set()  # members that lost their disks and await removal and re-adding
         for fault in self._plan.faults:
-            self._events.at(fault.at, self._strike, fault)
+            self._events.at(fault.at, self._inject, fault)
         if self._plan.voters == 1:
             for name in self._plan.names:
                 self._events.after(FOLLOW_AFTER_SECONDS, self._follow, name)
         if self._plan.older:
             self._events.at(self._plan.newer_at, self._use_newer_level, 0)
         if self._plan.strangers:
-            self._events.after(STRANGER_SECONDS, self._stranger)
+            self._events.after(STRANGER_SECONDS, self._send_from_non_member)
 
     def end(self) -> None:
         """Ends all faults: heals the network, disks and clocks, and starts every host."""
-        self._over = self._cluster.calm = True
+        self._ended = self._cluster.calm = True
         cluster = self._cluster
         cluster.note("the faults are over")
         cluster.network.heal()
@@ -78,8 +78,8 @@ class Faults:
 
     # ---- one fault ----------------------------------------------------------------------------
 
-    def _strike(self, fault: Fault) -> None:
-        if self._over:
+    def _inject(self, fault: Fault) -> None:
+        if self._ended:
             return
         self._cluster.note(f"fault: {fault}")
         self._cluster.counts[f"fault {fault.kind}"] += 1
@@ -102,7 +102,7 @@ class Faults:
             case "blackout":
                 for host in cluster.members.values():
                     if host.driver is not None:
-                        cluster.power_cut(host, fault.seconds * self._dice.uniform(0.5, 1.5))
+                        cluster.power_cut(host, fault.seconds * self._rng.uniform(0.5, 1.5))
             case "cut-in-write":
                 self._cut_in_write(member, fault)
             case "cut-in-send":
@@ -110,7 +110,7 @@ class Faults:
                 member.cut_in_send = fault.number
             case "disk-full":
                 member.disk.full = True
-                self._events.after(fault.seconds, self._room, member)
+                self._events.after(fault.seconds, self._free_disk_space, member)
             case "disk-error":
                 member.dark_seconds = fault.seconds
                 member.disk.error_next = True
@@ -121,7 +121,7 @@ class Faults:
             case "disk-lost":
                 self._lose_disk(member, fault)
             case "rot":
-                self._rot(member, fault)
+                self._corrupt_disk(member, fault)
             case "pause":
                 member.busy_until = max(member.busy_until, self._events.now + fault.seconds)
             case "slow-member":
@@ -144,9 +144,9 @@ class Faults:
         """Partitions the member and `number` - 1 others from the rest."""
         names = list(self._cluster.plan.names)
         start = names.index(fault.member)
-        inside = {names[(start + offset) % len(names)] for offset in range(min(fault.number, len(names) - 1))}
-        for name in inside:
-            for other in set(names) - inside:
+        isolated = {names[(start + offset) % len(names)] for offset in range(min(fault.number, len(names) - 1))}
+        for name in isolated:
+            for other in set(names) - isolated:
                 self._cluster.network.block(name, other, fault.seconds, fault.flag)
                 self._cluster.network.block(other, name, fault.seconds, fault.flag)
 
@@ -172,80 +172,80 @@ class Faults:
         if leader is None or leader.driver is None or leader.driver.consensus.voters == {leader.name}:
             return
         voters = sorted(leader.driver.consensus.voters - {leader.name})
-        follower = self._dice.choice(voters)
-        inside = {leader.name, follower} if len(voters) >= 4 else {leader.name}
-        for name in inside:
-            for other in set(cluster.plan.names) - inside:
+        follower = self._rng.choice(voters)
+        isolated = {leader.name, follower} if len(voters) >= 4 else {leader.name}
+        for name in isolated:
+            for other in set(cluster.plan.names) - isolated:
                 cluster.network.block(name, other, fault.seconds, False)
                 cluster.network.block(other, name, fault.seconds, False)
         for number in range(PROBES):
             self._events.after(fault.seconds * number / PROBES, self._probe, leader.name)
-        if len(inside) == 2:
+        if len(isolated) == 2:
             self._events.after(0.2, self._burst, leader)
-        back = fault.seconds + 0.6
-        self._events.after(back, self._ask_leader, HandOver("operator: come back", leader.name))
-        self._events.after(back + 0.3, self._away_and_echo, leader, follower)
+        return_after_s = fault.seconds + 0.6
+        self._events.after(return_after_s, self._ask_leader, HandOver("operator: come back", leader.name))
+        self._events.after(return_after_s + 0.3, self._isolate_and_echo, leader, follower)
 
     def _probe(self, name: str) -> None:
-        if not self._over:
+        if not self._ended:
             self._cluster.ask(name, ReadBarrier(Probe()))
 
     def _burst(self, leader: SimulatedMember) -> None:
         self._bursts += 1
         for number in range(BURST_REQUESTS):
             request_id = f"burst{self._bursts}-{number}"
-            wanted = objects.Tenant(meta=objects.Meta(id="burst", name="burst"), description=request_id)
-            command = transaction_command(TransactionBuilder().put(wanted).build(request_id, "burst", 1))
+            tenant = objects.Tenant(meta=objects.Meta(id="burst", name="burst"), description=request_id)
+            command = transaction_command(TransactionBuilder().put(tenant).build(request_id, "burst", 1))
             self._cluster.ask(leader.name, Propose(request_id, command))
 
-    def _away_and_echo(self, leader: SimulatedMember, follower: str) -> None:
-        if self._over:
+    def _isolate_and_echo(self, leader: SimulatedMember, follower: str) -> None:
+        if self._ended:
             return
         for name, other in ((leader.name, follower), (follower, leader.name)):
             self._cluster.network.block(name, other, 1.0, False)
         for moment in range(1, 5):
             self._events.after(0.2 * moment, self._echo, leader.name, follower)
 
-    def _echo(self, name: str, of: str) -> None:
-        if not self._over:
-            self._cluster.network.echo(name, ECHO_MESSAGES, of)
+    def _echo(self, name: str, sender: str) -> None:
+        if not self._ended:
+            self._cluster.network.echo(name, ECHO_MESSAGES, sender)
 
     def _flap(self, fault: Fault, times: int) -> None:
-        if self._over or not times:
+        if self._ended or not times:
             return
-        share = fault.seconds / fault.number
+        period_s = fault.seconds / fault.number
         cluster = self._cluster
         if fault.flag:
             cluster.disconnect(fault.member, fault.other)
-            self._events.after(share / 2, cluster.connect_soon, fault.member, fault.other)
+            self._events.after(period_s / 2, cluster.connect_soon, fault.member, fault.other)
         else:
-            cluster.network.block(fault.member, fault.other, share / 2, False)
-        self._events.after(share, self._flap, fault, times - 1)
+            cluster.network.block(fault.member, fault.other, period_s / 2, False)
+        self._events.after(period_s, self._flap, fault, times - 1)
 
-    def _room(self, member: SimulatedMember) -> None:
+    def _free_disk_space(self, member: SimulatedMember) -> None:
         member.disk.full = False
 
-    def _rot(self, member: SimulatedMember, fault: Fault) -> None:
+    def _corrupt_disk(self, member: SimulatedMember, fault: Fault) -> None:
         """Checks that a corrupt copy of the disk is refused, then restarts the member with the intact disk."""
-        rotten = member.disk.rotten(self._dice, fault.flag)
-        if rotten is None:
+        corrupt_copy = member.disk.rotten(self._rng, fault.flag)
+        if corrupt_copy is None:
             return
         self._cluster.counts["damaged disks refused"] += 1
         try:
-            Driver(member.settings, rotten, 0.0, lambda: 0.5, member.rules)
+            Driver(member.settings, corrupt_copy, 0.0, lambda: 0.5, member.rules)
         except MemberFault:
             pass
         else:
             raise Violation(f"{member.name} starts from a state that is damaged or incomplete")
         finally:
-            rotten.close()
+            corrupt_copy.close()
         if member.driver is not None:
             self._cluster.stop(member, fault.seconds, "its state was damaged")
 
     def _lose_disk(self, member: SimulatedMember, fault: Fault) -> None:
         if self._cluster.lose_disk(member, fault.seconds):
             self.repairing.add(member.name)
-            self._events.after(fault.seconds + self._dice.uniform(*REPAIR_SECONDS), self._repair, member)
+            self._events.after(fault.seconds + self._rng.uniform(*REPAIR_SECONDS), self._repair, member)
 
     def _repair(self, member: SimulatedMember) -> None:
         """Removes and re-adds a voter that lost its log, as an operator would. Retries even after the faults end."""
@@ -266,7 +266,7 @@ class Faults:
         if leader is None or leader.driver is None:
             return
         voters = leader.driver.consensus.voters
-        if member.name not in voters and self._dice.random() < FOLLOW_SHARE:
+        if member.name not in voters and self._rng.random() < FOLLOW_SHARE:
             self._follow(member.name, add)
         elif member.name not in voters:
             self._ask_leader(AddVoter(f"operator: add {member.name}", Peer(member.name, "", 1)))
@@ -278,49 +278,49 @@ class Faults:
 
     def _ask_leader(self, request: AddVoter | Follow | RemoveVoter | HandOver) -> None:
         leader = self._cluster.leader()
-        if leader is not None and not self._over:
+        if leader is not None and not self._ended:
             self._cluster.ask(leader.name, request)
 
-    def _use_newer_level(self, times: int) -> None:
+    def _use_newer_level(self, attempt: int) -> None:
         """Raises the feature level although some members do not support it, retrying until that succeeds."""
         leader = self._cluster.leader()
-        if self._over or (
+        if self._ended or (
             leader is not None and leader.driver is not None and feature_level_of(leader.driver.store) > 1
         ):
             return
         if leader is not None:
             cluster = objects.Cluster(meta=objects.Meta(id="cluster", name="cluster"), feature_level=NEWER_LEVEL)
-            request_id = f"level-{times}"
+            request_id = f"level-{attempt}"
             command = transaction_command(TransactionBuilder().put(cluster).build(request_id, "operator", 1))
             self._cluster.ask(leader.name, Propose(request_id, command))
-        self._events.after(LEVEL_AGAIN_SECONDS, self._use_newer_level, times + 1)
+        self._events.after(LEVEL_AGAIN_SECONDS, self._use_newer_level, attempt + 1)
 
     # ---- messages from a non-member -----------------------------------------------------------
 
-    def _stranger(self) -> None:
+    def _send_from_non_member(self) -> None:
         """Sends a message such as a removed member would send if it had not learned of its removal."""
-        if self._over:
+        if self._ended:
             return
-        dice = self._dice
-        self._events.after(dice.expovariate(1 / STRANGER_SECONDS), self._stranger)
-        member = self._cluster.members[dice.choice(self._plan.names)]
+        rng = self._rng
+        self._events.after(rng.expovariate(1 / STRANGER_SECONDS), self._send_from_non_member)
+        member = self._cluster.members[rng.choice(self._plan.names)]
         candidates = [
             host
             for host in self._cluster.members.values()
             if host.driver is not None and host.driver.consensus.algorithm.role() == "candidate"
         ]
         if candidates:
-            member = dice.choice(candidates)
+            member = rng.choice(candidates)
         if member.driver is None:
             return
         algorithm = member.driver.consensus.algorithm
-        last = member.driver.journal.last_index
-        message = dice.choice(
+        last_index = member.driver.journal.last_index
+        message = rng.choice(
             (
                 Vote(algorithm.term()),
                 Vote(algorithm.term() + 1, rehearsal=True),
-                VoteRequest(algorithm.term() + dice.randint(0, 3), last + dice.randint(-2, 2), algorithm.term()),
-                AppendReply(algorithm.term(), last + 1, True, False, 10**6),
+                VoteRequest(algorithm.term() + rng.randint(0, 3), last_index + rng.randint(-2, 2), algorithm.term()),
+                AppendReply(algorithm.term(), last_index + 1, True, False, 10**6),
                 StaleTerm(algorithm.term() + 5),
             )
         )

@@ -42,18 +42,18 @@ def explain(operations: Sequence[Operation], steps_max: int = STEPS_MAX) -> list
     """Returns a valid linearization, or None if there is none. Raises TooComplex after `steps_max`."""
     pending = sorted(operations, key=lambda operation: operation.invoked)
     total = len(pending)
-    done = 0
+    done = 0  # bit mask of the operations that are already ordered
     value = None
-    tried: set[tuple[int, str | None]] = set()
-    order: list[tuple[int, str | None, list[int]]] = []  # (operation, value before it, what else to try)
-    choices = _may_be_next(pending, done)
+    visited: set[tuple[int, str | None]] = set()
+    order: list[tuple[int, str | None, list[int]]] = []  # (position, value before it, untried choices)
+    choices = _next_candidates(pending, done)
     for _ in range(steps_max):
         if len(order) == total:
             return [pending[position] for position, _, _ in order]
         while choices:
             position = choices.pop()
-            legal, after = _step(pending[position], value)
-            if legal and (done | 1 << position, after) not in tried:
+            is_legal, next_value = _step(pending[position], value)
+            if is_legal and (done | 1 << position, next_value) not in visited:
                 break
         else:
             if not order:
@@ -63,27 +63,27 @@ def explain(operations: Sequence[Operation], steps_max: int = STEPS_MAX) -> list
             continue
         order.append((position, value, choices))
         done |= 1 << position
-        value = after
-        tried.add((done, value))
-        choices = _may_be_next(pending, done)
+        value = next_value
+        visited.add((done, value))
+        choices = _next_candidates(pending, done)
     raise TooComplex(f"{total} operations on one register")
 
 
-def _may_be_next(pending: Sequence[Operation], done: int) -> list[int]:
+def _next_candidates(pending: Sequence[Operation], done: int) -> list[int]:
     """Returns the remaining operations that began before any of them ended, with the earliest to end last."""
     first_end = FOREVER
-    found: list[int] = []
-    start = ((done + 1) & ~done).bit_length() - 1  # all before it are done
+    candidates: list[int] = []
+    start = ((done + 1) & ~done).bit_length() - 1  # the first operation that is not done
     for position in range(start, len(pending)):
         operation = pending[position]
         if operation.invoked > first_end:
             break
         if not done >> position & 1:
             first_end = min(first_end, operation.returned)
-            found.append(position)
-    found = [position for position in found if pending[position].invoked <= first_end]
-    found.sort(key=lambda position: pending[position].returned, reverse=True)
-    return found
+            candidates.append(position)
+    candidates = [position for position in candidates if pending[position].invoked <= first_end]
+    candidates.sort(key=lambda position: pending[position].returned, reverse=True)
+    return candidates
 
 
 def _step(operation: Operation, value: str | None) -> tuple[bool, str | None]:
@@ -92,7 +92,7 @@ def _step(operation: Operation, value: str | None) -> tuple[bool, str | None]:
         return value == operation.value, value
     if operation.kind == "write":
         return True, operation.value
-    fits = value == operation.expected
-    if operation.succeeded is not None and operation.succeeded != fits:
+    matches = value == operation.expected
+    if operation.succeeded is not None and operation.succeeded != matches:
         return False, value
-    return True, operation.value if fits else value
+    return True, operation.value if matches else value

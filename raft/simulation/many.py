@@ -31,12 +31,12 @@ def seed_range(text: str) -> range:
     """Parses A..B or a single number, for argparse."""
     first, dots, last = text.partition("..")
     try:
-        found = range(int(first), int(last if dots else first) + 1)
+        seeds = range(int(first), int(last if dots else first) + 1)
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r}: wanted A..B, such as 1..1000, or one number") from None
-    if not found or found[0] < 0:
+    if not seeds or seeds[0] < 0:
         raise argparse.ArgumentTypeError(f"{text!r} contains no seed")
-    return found
+    return seeds
 
 
 def silence_logging() -> None:
@@ -56,15 +56,15 @@ def in_processes(work: Callable[[int], T], seeds: Iterator[int], jobs: int) -> G
         yield from ((seed, work(seed)) for seed in seeds)
         return
     batches = iter(lambda: list(islice(seeds, BATCH_SEEDS)), [])
-    waiting: deque[Future[list[tuple[int, T]]]] = deque()
+    futures: deque[Future[list[tuple[int, T]]]] = deque()
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), _prepare) as pool:
         try:
             for batch in islice(batches, jobs * BATCHES_AHEAD):
-                waiting.append(pool.submit(_run_batch, work, batch))
-            while waiting:
-                done = waiting.popleft().result()
-                waiting.extend(pool.submit(_run_batch, work, batch) for batch in islice(batches, 1))
-                yield from done
+                futures.append(pool.submit(_run_batch, work, batch))
+            while futures:
+                batch_results = futures.popleft().result()
+                futures.extend(pool.submit(_run_batch, work, batch) for batch in islice(batches, 1))
+                yield from batch_results
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
 

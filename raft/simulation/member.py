@@ -29,7 +29,7 @@ class SimulatedMember:
     driver: Driver | None = None
     life: int = 0  # incremented at every start and stop
     inbox: list[tuple[str, Message]] = field(default_factory=list)
-    ways: list[tuple[str, bool]] = field(default_factory=list)
+    ways: list[tuple[str, bool]] = field(default_factory=list)  # pending connection changes, as (member, is up)
     requests: list[Asked] = field(default_factory=list)
     busy_until: float = 0.0
     turn_at: float = NEVER
@@ -37,16 +37,16 @@ class SimulatedMember:
     slow_seconds: float = 0.0
     sluggish_until: float = 0.0  # every turn is slow until then
     sluggish_seconds: float = 0.0
-    sent_early: int = 0  # messages of this turn that left before its write
+    sent_early: int = 0  # messages that this turn sent before its disk write
     cut_in_send: int = -1  # messages until the power is cut; -1: never
     dark_seconds: float = 0.5  # how long it stays down after a cut in a write
     commit_seen: int = 1
     applied_seen: int = 0
-    membership_seen: tuple[Peer, ...] = ()  # at the end of its last turn
+    membership_seen: tuple[Peer, ...] = ()  # the voters at the end of its last turn
     told: object = None  # the last state printed by --show
-    log_id: int = 0  # of the log on its disk
-    lost_logs: dict[int, dict[int, int]] = field(default_factory=dict)  # those of disks that it lost, by log id
-    _log: dict[int, int] = field(default_factory=dict)  # on disk, while it is down
+    log_id: int = 0  # the id of the log on its disk
+    lost_logs: dict[int, dict[int, int]] = field(default_factory=dict)  # lost disks' logs: log id -> index -> term
+    _log: dict[int, int] = field(default_factory=dict)  # index -> term of the log on disk, while the host is down
 
     def start(self, now: float) -> Driver:
         """Loads the state as a daemon does. Raises MemberFault if it is damaged."""
@@ -79,10 +79,10 @@ class SimulatedMember:
         self.disk.lose_all()
 
     def holds(self, index: int, term: int, log_id: int) -> bool:
-        """Returns whether a restart now would find this entry, in log or store; or in that log before it was lost."""
+        """Returns whether the entry is durable in the log `log_id` or the store. For a lost log, whether it was."""
         if log_id != self.log_id:
-            lost = self.lost_logs.get(log_id, {})
-            return bool(lost) and (index < min(lost) or lost.get(index) == term)
+            lost_log = self.lost_logs.get(log_id, {})
+            return bool(lost_log) and (index < min(lost_log) or lost_log.get(index) == term)
         if self.driver is not None:
             journal = self.driver.journal
             return index < journal.first_index or journal.term_at(index) == term

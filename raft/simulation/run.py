@@ -22,7 +22,7 @@ from raft.simulation.plan import Plan
 RECOVERY_SECONDS_MAX = 20.0
 AWAY_EVERY = 4  # one run in this many isolates a member and lets it return
 AWAY_SECONDS = 5.0
-KNOCK_SECONDS = 0.3
+KNOCK_SECONDS = 0.3  # between the vote requests of a campaigning non-member
 
 
 @dataclass(frozen=True)
@@ -40,50 +40,53 @@ class Result:
 def run(plan: Plan, rules: Rules = ALL_RULES, show: bool = False) -> Result:
     """Runs a plan to its end or its first violation."""
     cluster = Cluster(plan, rules, show)
-    story = _Story(cluster)
+    scenario = _Scenario(cluster)
     violation = ""
     undecided = 0
     try:
         try:
-            story.storm()
-            story.recover()
-            story.stay_calm()
-        except _Lost as found:
-            cluster.note(str(found))
+            scenario.storm()
+            scenario.recover()
+            scenario.stay_calm()
+        except _MajorityLost as error:
+            cluster.note(str(error))
             cluster.counts["runs that lost a majority's disks"] = 1
-        undecided = story.judge()
-    except Violation as found:
-        violation = str(found)
-        cluster.note(f"VIOLATION: {found}")
+        undecided = scenario.judge()
+    except Violation as error:
+        violation = str(error)
+        cluster.note(f"VIOLATION: {error}")
     finally:
         cluster.close()
     checks = cluster.checks
     counts = cluster.counts
     counts["elections won"] = len(checks.leaders)
-    committed = [command for _, command in checks.committed.values()]
-    counts["entries committed"] = len(committed) - 1
-    counts["large entries committed"] = sum(len(command) > LARGE_CHARACTERS for command in committed)
-    counts["changes of the voters committed"] = sum(command[0] == MEMBERSHIP for command in committed) - 1
-    counts["commands that make no sense committed"] = sum(command.startswith(POISON) for command in committed)
+    commands = [command for _, command in checks.committed.values()]
+    counts["entries committed"] = len(commands) - 1
+    counts["large entries committed"] = sum(len(command) > LARGE_CHARACTERS for command in commands)
+    counts["changes of the voters committed"] = sum(command[0] == MEMBERSHIP for command in commands) - 1
+    counts["commands that make no sense committed"] = sum(command.startswith(POISON) for command in commands)
     counts["power cuts that tore files"] = sum(member.disk.torn for member in cluster.members.values())
     counts["runs with clocks that drift"] = "drift" in plan.classes
-    tasks = [task for client in story.clients for task in client.tasks]
+    tasks = [task for client in scenario.clients for task in client.tasks]
     counts["operations acknowledged"] = sum(task.succeeded is not None for task in tasks)
     counts["operations without outcome"] = sum(task.succeeded is None for task in tasks)
     counts["parts of chains acknowledged"] = sum(
-        task.succeeded is True for client in story.clients if isinstance(client, ChainClient) for task in client.tasks
+        task.succeeded is True
+        for client in scenario.clients
+        if isinstance(client, ChainClient)
+        for task in client.tasks
     )
     counts["current reads"] = sum(task.kind == "read" and task.succeeded is True for task in tasks)
     counts["histories judged"] = len(REGISTERS) - undecided if not violation else 0
     counts["histories too complex to judge"] = undecided
-    return Result(violation, len(story.operations()), len(checks.committed), len(checks.leaders), counts, undecided)
+    return Result(violation, len(scenario.operations()), len(checks.committed), len(checks.leaders), counts, undecided)
 
 
-class _Lost(Exception):
+class _MajorityLost(Exception):
     """Signals that no majority of logs is left. Only `fairway raft recover` could help, and it is not simulated."""
 
 
-class _Story:
+class _Scenario:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.events = cluster.events
@@ -91,15 +94,15 @@ class _Story:
         self.faults = Faults(cluster)
         self.clients: list[Client | ChainClient] = [self._client(number) for number in range(self.plan.clients)]
         if "chain" in self.plan.classes:
-            dice = random.Random(f"chains {self.plan.seed}")
-            self.clients.append(ChainClient("chains", self.events, dice, self.plan, self.cluster))
+            rng = random.Random(f"chains {self.plan.seed}")
+            self.clients.append(ChainClient("chains", self.events, rng, self.plan, self.cluster))
         for client in self.clients:
             self.events.after(client.dice.random(), client.begin)
 
     def _client(self, number: int) -> Client:
         name = f"client{number}"
-        dice = random.Random(f"{name} {self.plan.seed}")
-        return Client(name, self.events, dice, self.plan, self.cluster)
+        rng = random.Random(f"{name} {self.plan.seed}")
+        return Client(name, self.events, rng, self.plan, self.cluster)
 
     def storm(self) -> None:
         self.events.run_until(self.plan.storm_seconds)
@@ -111,16 +114,16 @@ class _Story:
             client.active = False
         end = self.events.now + RECOVERY_SECONDS_MAX
         if not self.events.run_until(end, self._is_healthy):
-            self._excuse()
-            raise Violation(f"not well {RECOVERY_SECONDS_MAX:.0f} s after the last fault: {self._what_is_wrong()}")
+            self._check_majority_of_logs()
+            raise Violation(f"not well {RECOVERY_SECONDS_MAX:.0f} s after the last fault: {self._health_problem()}")
         # Run one more operation per client, to prove that the cluster works.
         for client in self.clients:
             client.active = True
             client.begin()
             client.active = False
         if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_healthy):
-            self._excuse()
-            raise Violation(f"requests after the storm hang: {self._what_is_wrong()}")
+            self._check_majority_of_logs()
+            raise Violation(f"requests after the storm hang: {self._health_problem()}")
 
     def stay_calm(self) -> None:
         """Checks that neither a campaigning non-member nor a returning member deposes the leader."""
@@ -129,8 +132,8 @@ class _Story:
         # A member that awaits its vote may hear no leader, so a non-member can raise its term. That term would
         # rightly depose the leader once replication to the member starts.
         if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_repaired):
-            self._excuse()
-            raise Violation(f"votes of lost disks are not given anew: {self._what_is_not_repaired()}")
+            self._check_majority_of_logs()
+            raise Violation(f"votes of lost disks are not given anew: {self._repair_problem()}")
         self.events.run_until(self.events.now + 1.0)
         leader = self.cluster.leader()
         if leader is None or leader.driver is None:
@@ -138,68 +141,70 @@ class _Story:
         term = leader.driver.consensus.algorithm.term()
         if self.plan.strangers:
             for number in range(5):
-                self.events.after(number * KNOCK_SECONDS, self._knock, term + 1 + number)
+                self.events.after(number * KNOCK_SECONDS, self._campaign_as_non_member, term + 1 + number)
             self.events.run_until(self.events.now + 5 * KNOCK_SECONDS + 0.2)
         if self.plan.seed % AWAY_EVERY == 0 and len(leader.driver.consensus.voters) > 2:
-            self._send_away(leader)
-        after = self.cluster.leader()
-        if after is not leader or leader.driver.consensus.algorithm.term() != term:
+            self._isolate_follower(leader)
+        current_leader = self.cluster.leader()
+        if current_leader is not leader or leader.driver.consensus.algorithm.term() != term:
             raise Violation(f"{leader.name}, leader of term {term}, was deposed in fine weather")
         if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_healthy):
-            raise Violation(f"not well after a calm time: {self._what_is_wrong()}")
+            raise Violation(f"not well after a calm time: {self._health_problem()}")
 
-    def _knock(self, term: int) -> None:
+    def _campaign_as_non_member(self, term: int) -> None:
         for name in self.plan.names:
             self.cluster.inject(name, VoteRequest(term, 10**6, term))
 
-    def _send_away(self, leader: SimulatedMember) -> None:
+    def _isolate_follower(self, leader: SimulatedMember) -> None:
         assert leader.driver is not None
-        away = next(name for name in sorted(leader.driver.consensus.voters) if name != leader.name)
+        isolated = next(name for name in sorted(leader.driver.consensus.voters) if name != leader.name)
         for other in self.plan.names:
-            if other != away:
-                self.cluster.network.block(away, other, AWAY_SECONDS, False)
-                self.cluster.network.block(other, away, AWAY_SECONDS, False)
+            if other != isolated:
+                self.cluster.network.block(isolated, other, AWAY_SECONDS, False)
+                self.cluster.network.block(other, isolated, AWAY_SECONDS, False)
         self.events.run_until(self.events.now + AWAY_SECONDS + 3.0)
 
-    def _excuse(self) -> None:
-        """Raises _Lost if the newest known membership has no majority of intact logs, so that nobody can lead.
+    def _check_majority_of_logs(self) -> None:
+        """Raises _MajorityLost if the newest known membership has no majority of intact logs, so that nobody can lead.
 
         A member may lose its disk between its reply and the entry that adds it as a voter or removes another.
         """
         drivers = [member.driver for member in self.cluster.members.values() if member.driver is not None]
         journals = [driver.journal for driver in drivers if driver.journal.membership]
         newest = max(journals, key=_age_of_membership)
-        lost = [peer.node_id for peer in newest.membership if self.cluster.lost(peer)]
-        if 2 * len(lost) >= len(newest.membership):
-            raise _Lost(f"{', '.join(lost)} lost their disks, of {len(newest.membership)} voters: no majority is left")
+        lost_voters = [peer.node_id for peer in newest.membership if self.cluster.lost(peer)]
+        if 2 * len(lost_voters) >= len(newest.membership):
+            raise _MajorityLost(
+                f"{', '.join(lost_voters)} lost their disks, of {len(newest.membership)} voters: no majority is left"
+            )
 
     # ---- verdict ------------------------------------------------------------------------------
 
     def _is_healthy(self) -> bool:
-        return not self._what_is_wrong()
+        return not self._health_problem()
 
     def _is_repaired(self) -> bool:
-        return not self._what_is_not_repaired()
+        return not self._repair_problem()
 
-    def _what_is_not_repaired(self) -> str:
+    def _repair_problem(self) -> str:
         if self.faults.repairing:
             return f"{', '.join(sorted(self.faults.repairing))} did not get a vote"
-        return self._what_is_wrong()
+        return self._health_problem()
 
-    def _what_is_wrong(self) -> str:
-        if busy := [client.name for client in self.clients if client.task is not None]:
-            return f"{', '.join(busy)} got no answer"
+    def _health_problem(self) -> str:
+        if waiting_clients := [client.name for client in self.clients if client.task is not None]:
+            return f"{', '.join(waiting_clients)} got no answer"
         leader = self.cluster.leader()
         if leader is None or leader.driver is None:
             return "there is no leader"
         consensus = leader.driver.consensus
-        last = leader.driver.journal.last_index
-        if consensus.algorithm.commit_index() != last:
+        last_index = leader.driver.journal.last_index
+        if consensus.algorithm.commit_index() != last_index:
             return f"{leader.name} has entries that are not committed"
         for name in sorted(consensus.voters | consensus.learners.keys()):
             driver = self.cluster.members[name].driver
-            if driver is None or driver.consensus.algorithm.applied_index() != last:
-                return f"{name} has not applied entry {last}"
+            if driver is None or driver.consensus.algorithm.applied_index() != last_index:
+                return f"{name} has not applied entry {last_index}"
         return ""
 
     def operations(self) -> list[tuple[str, Operation]]:

@@ -61,12 +61,12 @@ class _Search:
         return bool(violation)
 
     def _leave_out_classes(self) -> None:
-        present = plan_of(self._seed, self._without).classes
+        present_classes = plan_of(self._seed, self._without).classes
         for name in CLASSES:
-            if name in present:
+            if name in present_classes:
                 without = (*self._without, name)
-                left = positions_of(plan_of(self._seed, without, self._only))
-                self._fails(without, left)
+                remaining_faults = positions_of(plan_of(self._seed, without, self._only))
+                self._fails(without, remaining_faults)
 
     def _leave_out_faults(self) -> None:
         """Tries to remove halves of the faults, then quarters, and so on down to single ones."""
