@@ -19,10 +19,10 @@ class AlertKind:
 
     fire_s: float  # how long the problem must last before the alert fires
     resolve_s: float = 60  # how long it must be gone before the alert resolves
-    harms: bool = True  # False: it warns of later harm, and its subject still works
+    harms: bool = True  # false for an early warning, whose subject still works
     reported: bool = False  # a host reports it, so only that host knows when it is over
     ignorable: bool = False  # a service may turn it off
-    why_no_alert: str = ""  # if set, commands and the page show the problem, and it never becomes an alert
+    why_no_alert: str = ""  # if set, commands and the web page show the problem, and it never becomes an alert
 
 
 PROBLEM_KINDS: dict[str, AlertKind] = {}
@@ -34,8 +34,8 @@ def _declare(name: str, fire_s: float, resolve_s: float, **traits: Any) -> str:
     return name
 
 
-def _declare_without_alert(name: str, why: str) -> str:
-    PROBLEM_KINDS[name] = AlertKind(0, harms=False, why_no_alert=why)
+def _declare_without_alert(name: str, reason: str) -> str:
+    PROBLEM_KINDS[name] = AlertKind(0, harms=False, why_no_alert=reason)
     return name
 
 
@@ -97,7 +97,7 @@ IGNORABLE = [name for name, kind in DEFAULT_ALERTS.items() if kind.ignorable]
 NAME = r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?"
 NAME_CHARACTERS_MAX = 63
 RULES_MAX = 20  # per service
-SYMPTOMS_MAX = 200  # reported per host
+SYMPTOMS_MAX = 200  # the most symptoms that one host reports
 THRESHOLD_MS_DEFAULT = WITHIN_MS_DEFAULT = 300_000
 HOUR_MS = 3_600_000
 CPU_PERCENT_MAX = 100_000
@@ -110,17 +110,17 @@ def kind_of_rule(rule: AlertRule) -> AlertKind:
     return AlertKind((rule.for_ms if rule.HasField("for_ms") else default_ms) / 1000, harms=False, reported=True)
 
 
-def _percent(text: str) -> int:
+def _parse_percent(text: str) -> int:
     number = text.removesuffix("%").strip()
     if not (text.endswith("%") and number.isascii() and number.isdigit() and int(number[:9])):
         raise ValueError(f'{text!r} is not a whole percentage above 0; write it like "80%"')
     return int(number[:9])
 
 
-def _memory(value: Any, rule: Any, at: KeyPath) -> None:
+def _read_memory(value: Any, rule: Any, at: KeyPath) -> None:
     text = text_of(value).strip()
     if text.endswith("%"):
-        rule.memory_percent = _percent(text)
+        rule.memory_percent = _parse_percent(text)
     elif text.isdigit() or not (size_bytes := values.size_bytes(text)):
         at.refuse(f'{text!r} is neither a share of the limit, like "90%", nor a size, like "512m"')
     else:
@@ -130,15 +130,17 @@ def _memory(value: Any, rule: Any, at: KeyPath) -> None:
 def _format_rule(rule: AlertRule) -> str:
     if rule.log_pattern:
         within = formatting.duration_text(rule.within_ms or WITHIN_MS_DEFAULT)
-        what = f"log {rule.log_pattern!r}, {rule.count or 1} within {within}"
+        condition = f"log {rule.log_pattern!r}, {rule.count or 1} within {within}"
     elif rule.cpu_percent:
-        what = f"cpu {rule.cpu_percent}%"
+        condition = f"cpu {rule.cpu_percent}%"
     else:
-        what = (
+        condition = (
             f"memory {f'{rule.memory_percent}%' if rule.memory_percent else formatting.bytes_text(rule.memory_bytes)}"
         )
-    lasting = f" for {formatting.duration_text(int(fire_s * 1000))}" if (fire_s := kind_of_rule(rule).fire_s) else ""
-    return f"{rule.name} ({what}{lasting}{', critical' if rule.severity else ''})"
+    duration_suffix = (
+        f" for {formatting.duration_text(int(fire_s * 1000))}" if (fire_s := kind_of_rule(rule).fire_s) else ""
+    )
+    return f"{rule.name} ({condition}{duration_suffix}{', critical' if rule.severity else ''})"
 
 
 _RULE = Table(
@@ -151,10 +153,10 @@ _RULE = Table(
     Field(
         "cpu",
         "cpu_percent",
-        Scaled(_percent, lambda value: f"{value}%", CPU_PERCENT_MAX),
+        Scaled(_parse_percent, lambda value: f"{value}%", CPU_PERCENT_MAX),
         'Share of the CPU limit, or else of one core, such as "80%"',
     ),
-    Field("memory", "", Custom(_memory), 'Share of the memory limit, such as "90%", or a size, such as "512m"'),
+    Field("memory", "", Custom(_read_memory), 'Share of the memory limit, such as "90%", or a size, such as "512m"'),
     Field("log", "log_pattern", Text(rule=read_by(LogPattern), characters_max=1024), "Regular expression (RE2)"),
     Field("count", "count", Integer(1, COUNT_MAX), "Matching lines of one task; 1 by default"),
     Field("within", "within_ms", Duration(10_000, HOUR_MS), "How long a matching line counts; 5m by default"),
@@ -173,22 +175,22 @@ def _check_rules(context: Any, at: KeyPath) -> None:
     resources = context.spec.resources
     names = {IMAGE_OUTDATED} if context.spec.alerts.outdated_image else set()
     for index, rule in enumerate(context.spec.alerts.rules):
-        place = at["rules"][index]
+        rule_at = at["rules"][index]
         if not rule.name:
-            place.refuse("needs a name")
+            rule_at.refuse("needs a name")
         elif rule.name in names or rule.name in _RESERVED:
-            place["name"].refuse(f"{rule.name!r} is the name of another alert")
+            rule_at["name"].refuse(f"{rule.name!r} is the name of another alert")
         names.add(rule.name)
         if sum(map(bool, (rule.cpu_percent, rule.memory_percent, rule.memory_bytes, rule.log_pattern))) != 1:
-            place.refuse("needs exactly one of cpu, memory and log")
+            rule_at.refuse("needs exactly one of cpu, memory and log")
         if (rule.count or rule.within_ms) and not rule.log_pattern:
-            place.refuse("has count or within, which have no effect without log")
+            rule_at.refuse("has count or within, which have no effect without log")
         if rule.memory_percent and not resources.memory_limit_bytes:
-            place["memory"].refuse("is a share of the limit: set deploy.resources.limits.memory, or give a size")
+            rule_at["memory"].refuse("is a share of the limit: set deploy.resources.limits.memory, or give a size")
         elif rule.memory_percent > 100 or 0 < resources.memory_limit_bytes < rule.memory_bytes:
-            place["memory"].refuse("is more than the memory limit, so it is never reached")
+            rule_at["memory"].refuse("is more than the memory limit, so it is never reached")
         if rule.cpu_percent > 100 and resources.cpu_limit_millis:
-            place["cpu"].refuse("is more than the CPU limit, so it is never reached")
+            rule_at["cpu"].refuse("is more than the CPU limit, so it is never reached")
     for index, name in enumerate(context.spec.alerts.ignored):
         if name not in IGNORABLE:
             at["ignore"][index].refuse(f"{name!r} is not {one_of(IGNORABLE)}")

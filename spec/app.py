@@ -27,11 +27,11 @@ BRIDGE_NETWORK = "bridge"
 SERVICES_MAX = 500
 # A single change to the cluster's state must hold all of an app's services, and their previous versions.
 APP_BYTES_MAX = 960 << 10
-SERVICE_BYTES_MAX = 512 << 10  # each task has a copy
+SERVICE_BYTES_MAX = 512 << 10  # limited because each task has a copy of the settings
 _TOP_KEYS = frozenset({"name", "services", "networks", "volumes", "configs", "secrets", EXTENSION})
 NAME_RULE = "use at most 63 lower-case letters, digits, - and _, with a letter or digit at both ends"
 _APP_NAME = re.compile(r"[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?")
-_PART_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,126}")
+_RESOURCE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,126}")
 SHARED_NAME = Text(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,126}", what="a name (letters, digits, _, . and -)")
 
 
@@ -42,25 +42,27 @@ def app_name_problem(name: str) -> str:
 
 def part_name_problem(name: str) -> str:
     """Returns why `name` is not a valid network or volume name, or "" if it is valid."""
-    return "" if _PART_NAME.fullmatch(name) else f"{name!r} is not a name (letters, digits, _, . and -, at most 127)"
+    return (
+        "" if _RESOURCE_NAME.fullmatch(name) else f"{name!r} is not a name (letters, digits, _, . and -, at most 127)"
+    )
 
 
-def _external(value: Any, part: Any, at: KeyPath) -> None:
-    part.external = bool(value) if isinstance(value, dict) else Flag().parse(value)
+def _read_external(value: Any, resource: Any, at: KeyPath) -> None:
+    resource.external = bool(value) if isinstance(value, dict) else Flag().parse(value)
 
 
-def _ipv6(value: Any, network: Any, at: KeyPath) -> None:
+def _read_ipv6(value: Any, network: Any, at: KeyPath) -> None:
     network.ipv6_disabled = not Flag().parse(value)
     network.ipv6_wanted_line = 0 if network.ipv6_disabled else 1
 
 
-_TO_A_CONFIG = "put long texts into configs, or divide the app"
-_OF_THE_LAN = "tasks have no addresses in their hosts' LAN; publish ports, or use x-fairway.floating_addresses"
-_DRIVER_HINTS = {"macvlan": _OF_THE_LAN, "ipvlan": _OF_THE_LAN, "host": "use network_mode", "none": "use network_mode"}
+_SIZE_ADVICE = "put long texts into configs, or divide the app"
+_LAN_HINT = "tasks have no addresses in their hosts' LAN; publish ports, or use x-fairway.floating_addresses"
+_DRIVER_HINTS = {"macvlan": _LAN_HINT, "ipvlan": _LAN_HINT, "host": "use network_mode", "none": "use network_mode"}
 
 
-def _driver(allowed: tuple[str, ...]) -> Custom:
-    def fill(value: Any, part: Any, at: KeyPath) -> None:
+def _driver_kind(allowed: tuple[str, ...]) -> Custom:
+    def fill(value: Any, resource: Any, at: KeyPath) -> None:
         if (name := text_of(value)) not in ("", "default", *allowed):
             at.refuse(f"{name!r} is not supported by Fairway ({_DRIVER_HINTS.get(name, 'leave it out')})")
 
@@ -72,7 +74,7 @@ def _check_volume_options(volume: Any, at: KeyPath) -> None:
         at.refuse(problem)
 
 
-def _volume_driver(value: Any, volume: Any, at: KeyPath) -> None:
+def _read_volume_driver(value: Any, volume: Any, at: KeyPath) -> None:
     if (name := text_of(value)) not in ("", "default", *storage.DRIVERS):
         at.refuse(f"{name!r} is not supported by Fairway (use {one_of(storage.DRIVERS)})")
     elif name in storage.DRIVERS and name != storage.LOCAL:
@@ -81,48 +83,48 @@ def _volume_driver(value: Any, volume: Any, at: KeyPath) -> None:
 
 def _check_storage(volume: Any, at: KeyPath) -> None:
     storage.check_together(volume.storage, at)
-    whole = KeyPath(at.findings, at.path[:-1])
-    shared = volume.storage.driver == storage.SHARED
+    volume_at = KeyPath(at.findings, at.path[:-1])
+    is_shared = volume.storage.driver == storage.SHARED
     if volume.external:
         at.refuse("has no effect together with external; set it where the volume is defined")
-    elif shared and volume.driver_options.get("type") not in REMOTE_FILE_SYSTEMS:
-        whole["driver"].refuse(f"needs driver_opts with the type {one_of(REMOTE_FILE_SYSTEMS)}")
-    elif volume.driver_options and not shared:
+    elif is_shared and volume.driver_options.get("type") not in REMOTE_FILE_SYSTEMS:
+        volume_at["driver"].refuse(f"needs driver_opts with the type {one_of(REMOTE_FILE_SYSTEMS)}")
+    elif volume.driver_options and not is_shared:
         at.refuse("does not apply to a volume that driver_opts mount from elsewhere")
 
 
-def _ipv4(value: Any, network: Any, at: KeyPath) -> None:
+def _read_ipv4(value: Any, network: Any, at: KeyPath) -> None:
     if not Flag().parse(value):
         at.refuse("is not supported by Fairway (every task has an IPv4 address)")
 
 
-def _ipam(value: Any, network: Any, at: KeyPath) -> None:
+def _read_ipam(value: Any, network: Any, at: KeyPath) -> None:
     if entries(value, at).get("config"):
         at.warn("has no effect: Fairway assigns addresses, and those that services ask for lead to their tasks too")
 
 
-_SHARED = (
+_COMMON_FIELDS = (
     Field(
         "external",
         "",
-        Custom(_external, schema=Flag.schema),
+        Custom(_read_external, schema=Flag.schema),
         "Use that of [another app](compose.md#networks-and-volumes-of-other-apps)",
     ),
     Field("name", "shared_name", SHARED_NAME, "Name for [other apps](compose.md#networks-and-volumes-of-other-apps)"),
 )
 NETWORK = Table(
-    *_SHARED,
-    Field("driver", "", _driver(("overlay", "bridge")), "No effect. Every network spans all hosts"),
+    *_COMMON_FIELDS,
+    Field("driver", "", _driver_kind(("overlay", "bridge")), "No effect. Every network spans all hosts"),
     Field("internal", "internal", Flag(), "As in Docker: no external access"),
     Field(
         "enable_ipv6",
         "",
-        Custom(_ipv6, schema=Flag.schema),
+        Custom(_read_ipv6, schema=Flag.schema),
         "`false`: no IPv6 between members; `true`: nginx gets their IPv6 addresses too",
     ),
     Field("labels", "labels", Pairs(), "As in Docker"),
-    Field("enable_ipv4", "", Custom(_ipv4, schema=Flag.schema), "Only `true`"),
-    Field("ipam", "", Custom(_ipam, schema={"type": ["object", "null"]}), "No effect: Fairway assigns addresses"),
+    Field("enable_ipv4", "", Custom(_read_ipv4, schema=Flag.schema), "Only `true`"),
+    Field("ipam", "", Custom(_read_ipam, schema={"type": ["object", "null"]}), "No effect: Fairway assigns addresses"),
     Field("driver_opts", "", ignored("networks have no driver"), "No effect"),
     Field(
         "attachable",
@@ -139,11 +141,11 @@ NETWORK = Table(
     ),
 )
 VOLUME = Table(
-    *_SHARED,
+    *_COMMON_FIELDS,
     Field(
         "driver",
         "",
-        Custom(_volume_driver, schema=word_of(storage.DRIVERS)),
+        Custom(_read_volume_driver, schema=word_of(storage.DRIVERS)),
         "See [storage](storage.md#choose-a-driver)",
     ),
     Field(
@@ -181,29 +183,29 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
 
     `values` holds the content of secrets and configs that use `environment`, keyed like ("secrets", "password").
     """
-    top = KeyPath(findings)
+    root = KeyPath(findings)
     for key in data.keys() - _TOP_KEYS:
-        if why := why_unknown(key, _TOP_KEYS):
-            top[key].refuse(why)
+        if problem := why_unknown(key, _TOP_KEYS):
+            root[key].refuse(problem)
             findings.unknown_keys.add((key,))
     app = control.AppSpec(name=text_of(data.get("name")))
-    APP.read({EXTENSION: data.get(EXTENSION)}, app, top)
-    for section, table, parts in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
-        for name, definition in entries(data.get(section), top[section]).items():
-            part: Any = parts[name]
-            part.SetInParent()
-            place = top[section][name]
-            table.read(definition, part, place)
+    APP.read({EXTENSION: data.get(EXTENSION)}, app, root)
+    for section, table, resources in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
+        for name, definition in entries(data.get(section), root[section]).items():
+            resource: Any = resources[name]
+            resource.SetInParent()
+            place = root[section][name]
+            table.read(definition, resource, place)
             if table is VOLUME:
-                storage.take_driver_options(part.driver_options, part.storage, place["driver_opts"])
-            if part.external:
+                storage.take_driver_options(resource.driver_options, resource.storage, place["driver_opts"])
+            if resource.external:
                 for key in _given_keys(definition) - {"name", "external"}:
                     place[key].refuse("has no effect together with external; set it in the app that defines it")
-            if not part.external and part.shared_name == f"{app.name}_{name}":
-                part.ClearField("shared_name")  # this is the default name
-    services = entries(data.get("services"), top["services"])
+            if not resource.external and resource.shared_name == f"{app.name}_{name}":
+                resource.ClearField("shared_name")  # this is the default name
+    services = entries(data.get("services"), root["services"])
     for name, definition in services.items():
-        place = top["services"][name]
+        place = root["services"][name]
         read_service(definition, app.services[name], place)
         if not app.services[name].container.image and "build" in _given_keys(definition):
             app.services[name].container.image = f"{app.name}-{name}"
@@ -214,10 +216,10 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
             join_bridge(app, app.services[name])
         if DEFAULT_NETWORK in app.services[name].networks and DEFAULT_NETWORK not in app.networks:
             app.networks[DEFAULT_NETWORK].SetInParent()
-    settle_containers(app, top["services"])
-    settle_templates(app, top)
-    _settle_dependencies(app, services, top["services"])
-    settle_files(app, data, top, values)
+    settle_containers(app, root["services"])
+    settle_templates(app, root)
+    _settle_dependencies(app, services, root["services"])
+    settle_files(app, data, root, values)
     return app
 
 
@@ -250,21 +252,26 @@ def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: 
     A service whose completion is awaited runs once if it has no restart policy, as in Compose.
     """
     for name, spec in app.services.items():
-        declared = services[name].get("depends_on")
+        depends_on = services[name].get("depends_on")
         for dependency in list(spec.depends_on):
-            other = dependency.service
-            if other not in app.services:
-                options = declared.get(other) if isinstance(declared, dict) else None
+            dependency_name = dependency.service
+            if dependency_name not in app.services:
+                options = depends_on.get(dependency_name) if isinstance(depends_on, dict) else None
                 if isinstance(options, dict) and options.get("required") is False:
                     spec.depends_on.remove(dependency)
             elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-                _settle_completion(app.services[other], services[other], at[name]["depends_on"][other], other)
+                _settle_completion(
+                    app.services[dependency_name],
+                    services[dependency_name],
+                    at[name]["depends_on"][dependency_name],
+                    dependency_name,
+                )
 
 
-def _settle_completion(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath, name: str) -> None:
+def _settle_completion(spec: objects.ServiceSpec, definition: Mapping[str, Any], at: KeyPath, name: str) -> None:
     if spec.restart.condition != objects.RestartPolicy.CONDITION_ANY:
         return
-    if given.get("restart") or (given.get("deploy") or {}).get("restart_policy"):
+    if definition.get("restart") or (definition.get("deploy") or {}).get("restart_policy"):
         at.refuse(
             f'waits for {name!r} to complete, but that restarts whenever it ends; give it restart: "no" or on-failure'
         )
@@ -275,42 +282,44 @@ def _settle_completion(spec: objects.ServiceSpec, given: Mapping[str, Any], at: 
 def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> list[Problem]:
     """Returns all errors that can be found without the cluster's state, and appends warnings to `warnings`."""
     findings = Diagnostics(warnings=[] if warnings is None else warnings)
-    top = KeyPath(findings)
-    for what, name in (("name", app.name), ("tenant", app.tenant or DEFAULT_TENANT)):
+    root = KeyPath(findings)
+    for key, name in (("name", app.name), ("tenant", app.tenant or DEFAULT_TENANT)):
         if _APP_NAME.fullmatch(name) is None:
-            top[what].refuse(f"{name!r} cannot be the name of the {'app' if what == 'name' else what}: {NAME_RULE}")
+            root[key].refuse(f"{name!r} cannot be the name of the {'app' if key == 'name' else key}: {NAME_RULE}")
     if not app.services:
-        top["services"].refuse("has no services")
+        root["services"].refuse("has no services")
     if len(app.services) > SERVICES_MAX:
-        top["services"].refuse(f"has {len(app.services)} services; the limit is {SERVICES_MAX}")
+        root["services"].refuse(f"has {len(app.services)} services; the limit is {SERVICES_MAX}")
         return findings.problems
-    routes = sum(len(route.hosts) or 1 for spec in app.services.values() for route in spec.http.routes)
-    if routes > CLUSTER_ROUTES_MAX:
-        top["services"].refuse(f"have {routes} routes, counted for each host name; the limit is {CLUSTER_ROUTES_MAX}")
+    route_count = sum(len(route.hosts) or 1 for spec in app.services.values() for route in spec.http.routes)
+    if route_count > CLUSTER_ROUTES_MAX:
+        root["services"].refuse(
+            f"have {route_count} routes, counted for each host name; the limit is {CLUSTER_ROUTES_MAX}"
+        )
         return findings.problems
-    for section, table, parts in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
-        for name in sorted(parts):
+    for section, table, resources in (("networks", NETWORK, app.networks), ("volumes", VOLUME, app.volumes)):
+        for name in sorted(resources):
             if problem := part_name_problem(name):
-                top[section][name].refuse(problem)
-            table.check(parts[name], top[section][name])
-    app = settle_volume_options(app, top)
+                root[section][name].refuse(problem)
+            table.check(resources[name], root[section][name])
+    app = settle_volume_options(app, root)
     for name in sorted(app.services):
-        place = top["services"][name]
+        place = root["services"][name]
         if _APP_NAME.fullmatch(name) is None:
             place.refuse(f"{name!r} cannot be the name of a service: {NAME_RULE}")
         check_service(ServiceContext(app, name, app.services[name]), place)
         if (size := app.services[name].ByteSize()) > SERVICE_BYTES_MAX:
             place.refuse(
-                f"has {size >> 10} KiB of settings; the limit is {SERVICE_BYTES_MAX >> 10} KiB: {_TO_A_CONFIG}"
+                f"has {size >> 10} KiB of settings; the limit is {SERVICE_BYTES_MAX >> 10} KiB: {_SIZE_ADVICE}"
             )
     if (size := app.ByteSize()) > APP_BYTES_MAX:
-        top["services"].refuse(
-            f"have {size >> 10} KiB of settings together; the limit is {APP_BYTES_MAX >> 10} KiB: {_TO_A_CONFIG}"
+        root["services"].refuse(
+            f"have {size >> 10} KiB of settings together; the limit is {APP_BYTES_MAX >> 10} KiB: {_SIZE_ADVICE}"
         )
-    check_volume_users(app, top["services"])
-    _check_ports(app, top["services"])
-    check_routes_together(app, top["services"])
-    _check_cycles(app, top["services"])
+    check_volume_users(app, root["services"])
+    _check_ports(app, root["services"])
+    check_routes_together(app, root["services"])
+    _check_cycles(app, root["services"])
     return findings.problems
 
 
@@ -324,15 +333,15 @@ def _check_ports(app: control.AppSpec, at: KeyPath) -> None:
         for index, port in enumerate(app.services[name].ports):
             if not port.published:
                 continue
-            known = published.setdefault((port.protocol, port.published), [])
-            for other, held in known:
-                both_host = port.mode == held.mode == objects.PortSpec.MODE_HOST
-                if other != name and not both_host and clash(port, held):
+            publishers = published.setdefault((port.protocol, port.published), [])
+            for other_service, other_port in publishers:
+                both_in_host_mode = port.mode == other_port.mode == objects.PortSpec.MODE_HOST
+                if other_service != name and not both_in_host_mode and clash(port, other_port):
                     at[name]["ports"][index].refuse(
-                        f"publishes {port.published}/{port.protocol}, as services.{other} does"
+                        f"publishes {port.published}/{port.protocol}, as services.{other_service} does"
                     )
                     break
-            known.append((name, port))
+            publishers.append((name, port))
 
 
 def needed_services(spec: objects.ServiceSpec) -> Iterator[tuple[str, str]]:
@@ -345,18 +354,21 @@ def needed_services(spec: objects.ServiceSpec) -> Iterator[tuple[str, str]]:
 
 
 def _check_cycles(app: control.AppSpec, at: KeyPath) -> None:
-    done: set[str] = set()
+    visited: set[str] = set()
     for start in sorted(app.services):
-        trail: list[str] = []
+        path: list[str] = []
         stack: list[tuple[str, str, bool]] = [(start, "", False)]
         while stack:
-            name, key, leaving = stack.pop()
-            if leaving:
-                done.add(trail.pop())
-            elif name in trail:
-                loop = " -> ".join([*trail[trail.index(name) :], name])
-                at[trail[-1]][key].refuse(f"depends on itself: {loop}")
-            elif name not in done and name in app.services:
-                trail.append(name)
+            name, key, is_exit = stack.pop()
+            if is_exit:
+                visited.add(path.pop())
+            elif name in path:
+                cycle = " -> ".join([*path[path.index(name) :], name])
+                at[path[-1]][key].refuse(f"depends on itself: {cycle}")
+            elif name not in visited and name in app.services:
+                path.append(name)
                 stack.append((name, "", True))
-                stack += [(needed, by, False) for by, needed in needed_services(app.services[name])]
+                stack += [
+                    (dependency, dependency_key, False)
+                    for dependency_key, dependency in needed_services(app.services[name])
+                ]

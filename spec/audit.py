@@ -1,4 +1,4 @@
-"""Formats audit records as text and JSON, and validates their retention limits. Pure."""
+"""Formats audit records as text and JSON, and validates their retention limits."""
 
 from __future__ import annotations
 
@@ -63,9 +63,9 @@ def record_line(record: AuditRecord) -> str:
     parts += [shlex.quote(record.target) if record.target else ""]
     parts += [f"{name}={shlex.quote(value)}" for name, value in sorted(record.details.items())]
     if record.objects:
-        shown = [_format_object(subject) for subject in record.objects[:OBJECTS_SHOWN_MAX]]
-        more = len(record.objects) - len(shown) + record.objects_omitted
-        parts.append(f"[{', '.join(shown)}{f', {more} more' if more else ''}]")
+        object_texts = [_format_object(subject) for subject in record.objects[:OBJECTS_SHOWN_MAX]]
+        omitted_count = len(record.objects) - len(object_texts) + record.objects_omitted
+        parts.append(f"[{', '.join(object_texts)}{f', {omitted_count} more' if omitted_count else ''}]")
     parts += [f"({record.count} times)" if record.count > 1 else "", f"({record.reason})" if record.reason else ""]
     parts += ["--", *map(shlex.quote, record.command)] if record.command else []
     line = " ".join(filter(None, parts))

@@ -28,7 +28,7 @@ RULES_MAX = 64
 PEERS_MAX = 64
 PORTS_MAX = 32
 LABELS_MAX = 16
-EXCEPTED_MAX = 24  # all go into one rule, which the kernel limits to 128 expressions and 4 KiB
+EXCEPTED_MAX = 24  # ranges in `except`; all go into one rule, which the kernel limits to 128 expressions and 4 KiB
 _PORT = re.compile(r"(?:(?P<before>[a-z]+)/)?(?P<first>[0-9]{1,5})(?:-(?P<last>[0-9]{1,5}))?(?:/(?P<after>[a-z]+))?")
 
 _WEIGHT = Table(
@@ -70,14 +70,14 @@ class _Balance(Part):
         super().check(value, at)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = (self._format_balance(side or objects.Balance()) for side in (old, new))
-        return [f"{label} {was} -> {now}" if was != now else "weights of balancing changed"]
+        old_text, new_text = (self._format_balance(balance or objects.Balance()) for balance in (old, new))
+        return [f"{label} {old_text} -> {new_text}" if old_text != new_text else "weights of balancing changed"]
 
     def _format_balance(self, value: Any) -> str:
         return Choice(POLICIES).format_value(value.policy) + (", local first" if value.local_first else "")
 
 
-def _selector(value: Any, selector: Any, at: KeyPath) -> None:
+def _read_selector(value: Any, selector: Any, at: KeyPath) -> None:
     """Reads a selector from the keys `service` (SERVICE or APP/SERVICE), `app`, `tenant` and `labels`."""
     for key in sorted(value):
         if value[key] in (None, "") or (len(value) == 1 and value[key] in ({}, [])):
@@ -87,7 +87,9 @@ def _selector(value: Any, selector: Any, at: KeyPath) -> None:
         at["service"].refuse("already contains the app; remove app")
     elif slash and not (app and name):
         at["service"].refuse("must be SERVICE or APP/SERVICE")
-    selector.service, selector.app = name, app or text_of(value.get("app"))
+    selector_app = app or text_of(value.get("app"))
+    selector.service = name
+    selector.app = selector_app
     selector.tenant = text_of(value.get("tenant"))
     labels = value.get("labels")
     Pairs(value_required=isinstance(labels, dict)).fill(labels, selector, "labels", at["labels"])
@@ -96,7 +98,7 @@ def _selector(value: Any, selector: Any, at: KeyPath) -> None:
 _PEER_KEYS = ("app", "cidr", "except", "labels", "region", "service", "tenant")
 
 
-def _peer(value: Any, peer: Any, at: KeyPath) -> None:
+def _read_peer(value: Any, peer: Any, at: KeyPath) -> None:
     if not isinstance(value, dict):
         at.refuse(f"must have one of {', '.join(_PEER_KEYS)}")
         return
@@ -107,19 +109,19 @@ def _peer(value: Any, peer: Any, at: KeyPath) -> None:
             at["except"].refuse("needs cidr")
         selector = peer.remote if "region" in value else peer.services
         selector.SetInParent()
-        _selector(value, selector, at)
+        _read_selector(value, selector, at)
         peer.region = text_of(value.get("region"))
         return
     if value.keys() - {"cidr", "except"}:
         at.refuse("combines addresses and services; use two peers")
     if value.get("except", ()) is None:
         at["except"].refuse(NO_VALUE)
-    peer.cidr = _network(text_of(value["cidr"]))
+    peer.cidr = _normalize_cidr(text_of(value["cidr"]))
     for _, cidr in elements(value.get("except"), at["except"], single=True):
-        getattr(peer, "except").append(_network(text_of(cidr)))
+        getattr(peer, "except").append(_normalize_cidr(text_of(cidr)))
 
 
-def _network(text: str) -> str:
+def _normalize_cidr(text: str) -> str:
     """Normalizes a network or single address to CIDR notation. Leaves invalid text for validation to reject."""
     try:
         return str(parse_network(text.strip()))
@@ -128,22 +130,22 @@ def _network(text: str) -> str:
 
 
 def _check_peer(peer: Any, at: KeyPath) -> None:
-    excepted = list(getattr(peer, "except"))
+    exceptions = list(getattr(peer, "except"))
     if peer.HasField("remote") or peer.region:
         _check_remote(peer, at)
         return
     if peer.HasField("services"):
-        if peer.cidr or excepted:
+        if peer.cidr or exceptions:
             at.refuse("combines addresses and services; use two peers")
         if len(peer.services.labels) > LABELS_MAX:
             at["labels"].refuse(f"has more than {LABELS_MAX} labels")
         return
-    if len(excepted) > EXCEPTED_MAX:
+    if len(exceptions) > EXCEPTED_MAX:
         at["except"].refuse(
-            f"has {len(excepted)} ranges; the limit is {EXCEPTED_MAX}, so split cidr into several peers"
+            f"has {len(exceptions)} ranges; the limit is {EXCEPTED_MAX}, so split cidr into several peers"
         )
     networks: list[Any] = []
-    for text in (peer.cidr, *excepted):
+    for text in (peer.cidr, *exceptions):
         try:
             networks.append(parse_network(text))
         except ValueError as error:
@@ -168,11 +170,11 @@ def _check_remote(peer: Any, at: KeyPath) -> None:
         REGION.check(peer.region, at["region"])
 
 
-def _ports(value: Any, rule: Any, at: KeyPath) -> None:
-    listed = list(elements(value, at, single=True))
-    if not listed:
+def _read_ports(value: Any, rule: Any, at: KeyPath) -> None:
+    port_entries = list(elements(value, at, single=True))
+    if not port_entries:
         at.refuse("is empty; to allow all ports, remove it")
-    for place, entry in listed:
+    for place, entry in port_entries:
         text = text_of(entry).strip().lower()
         if text in PROTOCOLS:
             rule.ports.add(protocol=text)
@@ -200,7 +202,7 @@ def _check_ports(value: Any, at: KeyPath) -> None:
 
 def _rules_kind(peers_key: str) -> Custom:
     """Returns the kind for a list of policy rules. `peers_key` is "from" for ingress and "to" for egress."""
-    other = "to" if peers_key == "from" else "from"
+    opposite_key = "to" if peers_key == "from" else "from"
 
     def fill(value: Any, policy: Any, at: KeyPath) -> None:
         rules = policy.ingress if peers_key == "from" else policy.egress
@@ -211,16 +213,20 @@ def _rules_kind(peers_key: str) -> Custom:
             if settings is not entry:
                 place.refuse(f"must have {peers_key} or ports; write {{}} to allow everything")
             for key in settings.keys() - {peers_key, "ports"}:
-                hint = f" ({'ingress' if peers_key == 'from' else 'egress'} has {peers_key})" if key == other else ""
+                hint = (
+                    f" ({'ingress' if peers_key == 'from' else 'egress'} has {peers_key})"
+                    if key == opposite_key
+                    else ""
+                )
                 place[key].refuse(f"is not supported by Fairway{hint}")
             if peers_key in settings:
                 peers = list(elements(settings[peers_key], place[peers_key]))
                 if not peers:
                     place[peers_key].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
                 for peer_at, peer in peers:
-                    _peer(peer, rule.peers.add(), peer_at)
+                    _read_peer(peer, rule.peers.add(), peer_at)
             if "ports" in settings:
-                _ports(settings["ports"], rule, place["ports"])
+                _read_ports(settings["ports"], rule, place["ports"])
 
     def check(value: Any, at: KeyPath) -> None:
         if len(value.rules) > RULES_MAX:
@@ -271,7 +277,7 @@ def check_directions(policy: Any, at: KeyPath) -> None:
         at.refuse("needs ingress or egress")
 
 
-SELECTOR = Custom(_selector, schema={"type": "object"})
+SELECTOR = Custom(_read_selector, schema={"type": "object"})
 NAME = Text(
     r"[a-z0-9]([a-z0-9_.-]{0,61}[a-z0-9])?", what="a name; use at most 63 lower-case letters, digits, -, _ and ."
 )

@@ -61,8 +61,8 @@ class _DnsName(Text):
 
 
 def _hook_problem(text: str) -> str:
-    known = text in SHIPPED_HOOKS or text.startswith("/")
-    return "" if known else f"{text!r} is neither an absolute path nor {one_of(SHIPPED_HOOKS)}"
+    is_valid = text in SHIPPED_HOOKS or text.startswith("/")
+    return "" if is_valid else f"{text!r} is neither an absolute path nor {one_of(SHIPPED_HOOKS)}"
 
 
 def _check(address: ClusterAddress, at: KeyPath) -> None:
@@ -74,8 +74,8 @@ def _check(address: ClusterAddress, at: KeyPath) -> None:
             if value:
                 at[key].refuse("needs --dns")
     if not address.hook:
-        for key, given in (("dns", address.dns_name), ("env", address.sealed_env)):
-            if given:
+        for key, setting in (("dns", address.dns_name), ("env", address.sealed_env)):
+            if setting:
                 at[key].refuse("needs --hook")
     elif (hook := SHIPPED_HOOKS.get(address.hook)) is not None:
         if address.ip and not hook.assigns:
@@ -84,19 +84,19 @@ def _check(address: ClusterAddress, at: KeyPath) -> None:
             check_hook_env(address.hook, address.sealed_env, at)
 
 
-def check_hook_env(shipped: str, env: bytes, at: KeyPath) -> None:
+def check_hook_env(hook_name: str, env: bytes, at: KeyPath) -> None:
     """Checks the variables of one of Fairway's hooks."""
-    hook = SHIPPED_HOOKS[shipped]
+    hook = SHIPPED_HOOKS[hook_name]
     try:
-        given = parse_env_file(env.decode(errors="replace"))
+        variables = parse_env_file(env.decode(errors="replace"))
     except ValueError:
         return  # the field's own check reports this
-    known = [hook.prefix + variable for variable in (*hook.needs, *hook.takes)]
-    if missing := [variable for variable in known[: len(hook.needs)] if not given.get(variable)]:
-        at["env"].refuse(f"the hook {shipped} needs {' and '.join(missing)}")
-    for name in given:
-        if name.startswith(hook.prefix) and name not in known:
-            at["env"].refuse(f"{name} is not {one_of(known)}")
+    allowed_names = [hook.prefix + variable for variable in (*hook.needs, *hook.takes)]
+    if missing := [variable for variable in allowed_names[: len(hook.needs)] if not variables.get(variable)]:
+        at["env"].refuse(f"the hook {hook_name} needs {' and '.join(missing)}")
+    for name in variables:
+        if name.startswith(hook.prefix) and name not in allowed_names:
+            at["env"].refuse(f"{name} is not {one_of(allowed_names)}")
 
 
 def _settle(address: ClusterAddress) -> None:

@@ -20,7 +20,7 @@ ROLES = {"voter": "voter", "manager": "voter", "worker": "worker"}
 OPERATING_SYSTEM = "linux"  # the only one that fairwayd runs on
 ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}  # common aliases
 
-_FORM = re.compile(r"(?P<key>[^\s=!]+)\s*(?P<operator>==|!=)\s*(?P<value>.*)", re.DOTALL)
+_SYNTAX = re.compile(r"(?P<key>[^\s=!]+)\s*(?P<operator>==|!=)\s*(?P<value>.*)", re.DOTALL)
 _LABEL = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
 
@@ -47,11 +47,11 @@ class Constraint:
 
 def parse(text: str) -> Constraint:
     """Parses one constraint. Raises ValueError with the problem and an example."""
-    found = _FORM.fullmatch(text.strip())
-    if found is None:
+    match = _SYNTAX.fullmatch(text.strip())
+    if match is None:
         raise _constraint_error(text, "it is not of the form KEY == VALUE or KEY != VALUE")
-    key = found["key"]
-    value = found["value"]
+    key = match["key"]
+    value = match["value"]
     if problem := _key_problem(key):
         raise _constraint_error(text, problem)
     if not value:
@@ -66,7 +66,7 @@ def parse(text: str) -> Constraint:
         value = ARCHITECTURES.get(value.lower(), value.lower())
     if key == "node.platform.os":
         value = value.lower()
-    return Constraint(key, found["operator"] == "==", value)
+    return Constraint(key, match["operator"] == "==", value)
 
 
 def check_key(key: str) -> None:
@@ -108,8 +108,8 @@ def values_of(key: str, node: objects.Node) -> tuple[str, ...]:
     return (node.description.architecture,)
 
 
-def _constraint_error(text: str, why: str) -> ValueError:
-    return ValueError(f"{text!r} is not a constraint: {why} (example: node.labels.disk == ssd)")
+def _constraint_error(text: str, reason: str) -> ValueError:
+    return ValueError(f"{text!r} is not a constraint: {reason} (example: node.labels.disk == ssd)")
 
 
 constraint_problem = read_by(parse)

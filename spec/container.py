@@ -103,9 +103,9 @@ class Environment(Pairs):
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
         for _, key, text in pairs(value, at):
-            found = at.findings.variables.get(key) if text is None else text
-            if found is not None:
-                target[key] = found
+            resolved_value = at.findings.variables.get(key) if text is None else text
+            if resolved_value is not None:
+                target[key] = resolved_value
 
 
 _CAPABILITY_SCHEMA: Schema = {"type": "string", "description": "A capability such as NET_ADMIN, or ALL"}
@@ -138,7 +138,7 @@ def absolute_problem(path: str) -> str:
     return "" if path.startswith("/") else f"{path!r} is not an absolute path in the container"
 
 
-def _grace(value: Any, container: Any, at: KeyPath) -> None:
+def _read_stop_grace(value: Any, container: Any, at: KeyPath) -> None:
     # 0 means unset, so a grace period of zero is stored as one millisecond.
     container.stop_grace_ms = max(1, values.duration_ms(text_of(value)))
 
@@ -146,7 +146,7 @@ def _grace(value: Any, container: Any, at: KeyPath) -> None:
 _LIMIT = Integer(-1, (1 << 63) - 1)
 
 
-def _ulimits(value: Any, container: Any, at: KeyPath) -> None:
+def _read_ulimits(value: Any, container: Any, at: KeyPath) -> None:
     for name, entry in entries(value, at).items():
         limits = entry if isinstance(entry, dict) else {"soft": entry, "hard": entry}
         try:
@@ -172,13 +172,13 @@ class Ulimits(Custom):
         pair = {"type": "object", "properties": {"soft": number, "hard": number}, "required": ["soft", "hard"]}
         limit = {"anyOf": [number, pair]}
         schema = {"type": "object", "properties": dict.fromkeys(sorted(ULIMITS), limit), "additionalProperties": False}
-        super().__init__(_ulimits, _check_ulimits, schema=schema)
+        super().__init__(_read_ulimits, _check_ulimits, schema=schema)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return set_changes(label, old, new, lambda ulimit: f"{ulimit.name}={ulimit.soft}:{ulimit.hard}")
 
 
-def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
+def _read_security_opt(value: Any, container: Any, at: KeyPath) -> None:
     for place, entry in elements(value, at):
         text = text_of(entry)
         separator = min((text.index(sign) for sign in "=:" if sign in text), default=len(text))
@@ -187,7 +187,7 @@ def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
         if name == "no-new-privileges" and option in ("", "true", "false"):
             container.no_new_privileges = option != "false"
         elif name == "seccomp" and option:
-            container.seccomp_profile = _seccomp(option, place)
+            container.seccomp_profile = _read_seccomp(option, place)
         elif name == "apparmor" and option:
             container.apparmor_profile = option
         elif name == "label":
@@ -199,7 +199,7 @@ def _security_opt(value: Any, container: Any, at: KeyPath) -> None:
             )
 
 
-def _seccomp(name: str, at: KeyPath) -> str:
+def _read_seccomp(name: str, at: KeyPath) -> str:
     """Reads a seccomp profile and strips its whitespace, because every task carries a copy."""
     if name == UNCONFINED:
         return name
@@ -213,7 +213,7 @@ def _seccomp(name: str, at: KeyPath) -> str:
     return ""
 
 
-def _devices(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
     from spec.devices import add_named, is_cdi_name  # that module has its own field tables
 
     for place, entry in elements(value, at):
@@ -223,16 +223,17 @@ def _devices(value: Any, spec: Any, at: KeyPath) -> None:
             # Compose treats a colon in a CDI name as the start of the target path.
             add_named(source if target in ("", source) else f"{source}:{target}", spec.resources, place)
             continue
-        spec.container.devices.append(_device(entry, place))
+        spec.container.devices.append(_parse_device(entry, place))
 
 
-def _device(value: Any, at: KeyPath) -> objects.DeviceMapping:
+def _parse_device(value: Any, at: KeyPath) -> objects.DeviceMapping:
     fields = value if isinstance(value, dict) else {"source": value}
     for key in fields.keys() - {"source", "target", "permissions"}:
         at[key].refuse("is not supported by Fairway")
     source, target, permissions = (text_of(fields.get(key)) for key in ("source", "target", "permissions"))
-    if target and not target.startswith("/"):  # /dev/fuse:rw: Docker takes SOURCE:PERMISSIONS as well
-        target, permissions = source, target
+    if target and not target.startswith("/"):  # Docker also accepts SOURCE:PERMISSIONS, as in /dev/fuse:rw
+        permissions = target
+        target = source
     return objects.DeviceMapping(source=source, target=target or source, permissions=permissions or "rwm")
 
 
@@ -268,13 +269,13 @@ def device_rule(text: str) -> dict[str, Any]:
     return {"allow": True, "type": kind, **numbers, "access": access}
 
 
-def _runtime(value: Any, isolation: Any, at: KeyPath) -> None:
+def _read_runtime(value: Any, isolation: Any, at: KeyPath) -> None:
     name = text_of(value)
     if name not in ("", RUNC, _RUNC_SHIM):
         isolation.runtime = name
 
 
-def _user_namespace(value: Any, isolation: Any, at: KeyPath) -> None:
+def _read_user_namespace(value: Any, isolation: Any, at: KeyPath) -> None:
     mode = text_of(value)
     if mode == "private":
         isolation.user_namespace = True
@@ -294,14 +295,14 @@ def _check_user_namespace(context: Any, at: KeyPath) -> None:
         at.refuse(f"cannot be private with the shim {container.isolation.runtime}")
 
 
-def _cgroup(value: Any, container: Any, at: KeyPath) -> None:
+def _read_cgroup(value: Any, container: Any, at: KeyPath) -> None:
     text = text_of(value)
     if text not in ("", "private", "host"):
         at.refuse(f"{text!r} is neither private nor host")
     container.host_cgroups = text == "host"
 
 
-def _platform(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_platform(value: Any, spec: Any, at: KeyPath) -> None:
     """Converts OS[/ARCHITECTURE[/VARIANT]] to a constraint. The variant is ignored, as hosts do not report it."""
     text = text_of(value).lower()
     system, *rest = text.split("/")
@@ -311,12 +312,12 @@ def _platform(value: Any, spec: Any, at: KeyPath) -> None:
         spec.constraints.append(f"node.platform.arch == {rest[0]}")
 
 
-def _cpuset(value: Any, shares: Any, at: KeyPath) -> None:
+def _read_cpuset(value: Any, shares: Any, at: KeyPath) -> None:
     if text := text_of(value).replace(" ", ""):
         shares.cpus = text
 
 
-def _cpu_shares(value: Any, shares: Any, at: KeyPath) -> None:
+def _read_cpu_shares(value: Any, shares: Any, at: KeyPath) -> None:
     if number := Integer(0, CPU_SHARES_MAX).parse(value):
         shares.cpu_shares = max(CPU_SHARES_MIN, number)
 
@@ -340,7 +341,7 @@ class _Microseconds(Kind):
 
 
 MICROSECONDS = _Microseconds()
-_AS_LIMIT = "As in Docker, rounded down to a thousandth of a core"
+_CPU_LIMIT_DESCRIPTION = "As in Docker, rounded down to a thousandth of a core"
 
 
 def _annotation_kinds() -> Pairs:
@@ -394,7 +395,7 @@ RUNNING = (
         Text(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?", what="a domain name"),
         "As in Docker",
     ),
-    Field("platform", "", Custom(_platform), "`linux/ARCHITECTURE`. Tasks run only on matching hosts"),
+    Field("platform", "", Custom(_read_platform), "`linux/ARCHITECTURE`. Tasks run only on matching hosts"),
     Field("init", "container.init", Flag(), "As in Docker"),
     Field("tty", "container.tty", Flag(), "As in Docker. The terminal starts with 80 columns and 24 rows"),
     Field("stdin_open", "container.stdin_open", Flag(), "As in Docker"),
@@ -409,7 +410,7 @@ RUNNING = (
     Field(
         "stop_grace_period",
         "container.stop_grace_ms",
-        Custom(_grace, formatter=formatting.duration_text, schema=Duration.schema),
+        Custom(_read_stop_grace, formatter=formatting.duration_text, schema=Duration.schema),
         "Time from the stop signal to SIGKILL",
         label="stop grace",
     ),
@@ -425,7 +426,7 @@ RIGHTS = (
         "security_opt",
         "container.no_new_privileges",
         Custom(
-            _security_opt,
+            _read_security_opt,
             formatter=yes_or_no,
             schema={"type": "array", "items": {"type": "string"}},
             none="no",
@@ -437,7 +438,7 @@ RIGHTS = (
     Field(
         "security_opt",
         "container.seccomp_profile",
-        Custom(_security_opt, lambda value, at: _seccomp_check(value, at)),
+        Custom(_read_security_opt, lambda value, at: _check_seccomp(value, at)),
         label="filter of system calls",
     ),
     Field(
@@ -456,7 +457,7 @@ RIGHTS = (
     Field(
         "userns_mode",
         "container.isolation.user_namespace",
-        Custom(_user_namespace, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Custom(_read_user_namespace, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
         "`host`, or `private` for a [user namespace](compose.md#user-namespaces): root in the container has no "
         "rights on the host",
         label="user namespace",
@@ -465,13 +466,13 @@ RIGHTS = (
     Field(
         "runtime",
         "container.isolation.runtime",
-        Custom(_runtime, lambda value, at: _rule(runtime_problem, value, at), formatter=str, none=RUNC),
+        Custom(_read_runtime, lambda value, at: _apply_rule(runtime_problem, value, at), formatter=str, none=RUNC),
         "`runc` (default), or another runtime from the hosts' [configuration](configuration.md), such as `crun`",
     ),
     Field(
         "cgroup",
         "container.host_cgroups",
-        Custom(_cgroup, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Custom(_read_cgroup, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
         "`private` (the default); `host`: it sees the control groups of its host. Needs the same "
         "[permission](permissions.md) as `pid: host`",
         label="control groups of the host",
@@ -519,7 +520,7 @@ KERNEL = (
     Field(
         "cpuset",
         "container.shares.cpus",
-        Custom(_cpuset, lambda value, at: _rule(cores_problem, value, at), formatter=str),
+        Custom(_read_cpuset, lambda value, at: _apply_rule(cores_problem, value, at), formatter=str),
         "CPU cores, such as `0-3,6`. Add a constraint if not all hosts have them",
         label="cores",
     ),
@@ -527,7 +528,7 @@ KERNEL = (
         "cpu_shares",
         "container.shares.cpu_shares",
         Custom(
-            _cpu_shares,
+            _read_cpu_shares,
             lambda value, at: Integer(CPU_SHARES_MIN, CPU_SHARES_MAX).check(value, at),
             formatter=str,
             schema=Integer.schema,
@@ -535,8 +536,10 @@ KERNEL = (
         "As in Docker",
         label="CPU shares",
     ),
-    Field("cpu_period", "container.shares.cpu_period_us", MICROSECONDS, _AS_LIMIT, label="CPU period in us"),
-    Field("cpu_quota", "", Custom(lambda value, spec, at: None, schema=MICROSECONDS.schema), _AS_LIMIT),
+    Field(
+        "cpu_period", "container.shares.cpu_period_us", MICROSECONDS, _CPU_LIMIT_DESCRIPTION, label="CPU period in us"
+    ),
+    Field("cpu_quota", "", Custom(lambda value, spec, at: None, schema=MICROSECONDS.schema), _CPU_LIMIT_DESCRIPTION),
     Field(
         "memswap_limit",
         "container.shares.swap_bytes",
@@ -550,16 +553,16 @@ KERNEL = (
 DEVICES = Field(
     "devices",
     "",
-    Custom(_devices, schema={"type": "array", "items": {"type": ["string", "object"]}}),
+    Custom(_read_devices, schema={"type": "array", "items": {"type": ["string", "object"]}}),
     "Device files, or all devices in a folder of `/dev`. Needs a [permission](permissions.md). "
     "`vendor.com/class=name` is a [CDI device](devices.md)",
 )
 
 
-def _seccomp_check(value: str, at: KeyPath) -> None:
-    _rule(seccomp_problem, value, at)
+def _check_seccomp(value: str, at: KeyPath) -> None:
+    _apply_rule(seccomp_problem, value, at)
 
 
-def _rule(rule: Any, value: Any, at: KeyPath) -> None:
+def _apply_rule(rule: Any, value: Any, at: KeyPath) -> None:
     if value and (problem := rule(value)):
         at.refuse(problem)

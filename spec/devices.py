@@ -34,11 +34,11 @@ def is_cdi_name(text: str) -> bool:
 
 def add_named(text: str, resources: Any, at: KeyPath) -> None:
     """Adds a request for a `devices` entry that is a CDI name."""
-    found = split_name(text)
-    if found is None:
+    kind_and_name = split_name(text)
+    if kind_and_name is None:
         at.refuse(f"{text!r} is neither a path below /dev nor a device by CDI such as nvidia.com/gpu=0")
     else:
-        _add(objects.DeviceRequest(kind=found[0], names=[found[1]]), resources, at)
+        _add(objects.DeviceRequest(kind=kind_and_name[0], names=[kind_and_name[1]]), resources, at)
 
 
 def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
@@ -46,27 +46,27 @@ def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
 
     The search for duplicates stops at the limits that `_check` enforces.
     """
-    known = next(
+    existing = next(
         (other for other in resources.devices[:REQUESTS_MAX] if other.names and other.kind == request.kind), None
     )
-    if request.names and known is not None:
+    if request.names and existing is not None:
         for name in request.names:
-            if len(known.names) > DEVICES_MAX or name not in known.names:
-                known.names.append(name)
+            if len(existing.names) > DEVICES_MAX or name not in existing.names:
+                existing.names.append(name)
     else:
         resources.devices.append(request)
 
 
-def _gpus(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_gpus(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `gpus`: "all", a number, or a list in the format of `reservations.devices`."""
     if isinstance(value, list):
         for place, entry in elements(value, at):
             _read_reserved_devices(entry, spec.resources, place, gpus=True)
         return
-    _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_count(value, at)), spec.resources, at)
+    _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_parse_count(value, at)), spec.resources, at)
 
 
-def _reservations(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_reservations(value: Any, spec: Any, at: KeyPath) -> None:
     for place, entry in elements(value, at):
         _read_reserved_devices(entry, spec.resources, place, gpus=False)
 
@@ -88,15 +88,17 @@ def _read_reserved_devices(value: Any, resources: Any, at: KeyPath, *, gpus: boo
         at["count"].refuse("cannot be combined with device_ids")
     elif names:
         for name in names:
-            found = split_name(name) or (kind, name)
-            if found[0]:
-                _add(objects.DeviceRequest(kind=found[0], names=[found[1]]), resources, at["device_ids"])
+            kind_and_name = split_name(name) or (kind, name)
+            if kind_and_name[0]:
+                _add(
+                    objects.DeviceRequest(kind=kind_and_name[0], names=[kind_and_name[1]]), resources, at["device_ids"]
+                )
             elif driver == "cdi":
                 at["device_ids"].refuse(f"{name!r} is not a device by CDI such as nvidia.com/gpu=0")
     elif driver == "cdi":
         at.refuse("needs device_ids with the driver cdi")
     elif kind:
-        count = _count(fields["count"], at["count"]) if fields.get("count") is not None else 0
+        count = _parse_count(fields["count"], at["count"]) if fields.get("count") is not None else 0
         _add(objects.DeviceRequest(kind=kind, count=count), resources, at)
 
 
@@ -113,7 +115,7 @@ def _kind(driver: str, gpus: bool, at: KeyPath) -> str:
     return ""
 
 
-def _count(value: Any, at: KeyPath) -> int:
+def _parse_count(value: Any, at: KeyPath) -> int:
     """Parses a device count. Returns 0 for all devices."""
     if text_of(value).strip() in ALL:
         return 0
@@ -140,20 +142,20 @@ def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
                 if key in fields:
                     place[key].refuse("has no effect together with names")
         else:
-            request.count = _count(fields["count"], place["count"]) if "count" in fields else 1
-            request.properties.extend(_properties(fields.get("properties"), place["properties"]))
+            request.count = _parse_count(fields["count"], place["count"]) if "count" in fields else 1
+            request.properties.extend(_parse_properties(fields.get("properties"), place["properties"]))
         _add(request, spec.resources, place)
 
 
-def _properties(value: Any, at: KeyPath) -> list[str]:
-    found = []
-    texts = [f"{name} == {text_of(wanted)}" for name, wanted in value.items()] if isinstance(value, dict) else value
+def _parse_properties(value: Any, at: KeyPath) -> list[str]:
+    conditions = []
+    texts = [f"{name} == {text_of(expected)}" for name, expected in value.items()] if isinstance(value, dict) else value
     for place, text in elements(texts, at):
         if (parsed := parse_property(text_of(text))) is None:
             place.refuse(f'{text!r} is not a condition; write it like "model == A100"')
         else:
-            found.append(f"{parsed[0]} {'==' if parsed[1] else '!='} {parsed[2]}")
-    return found
+            conditions.append(f"{parsed[0]} {'==' if parsed[1] else '!='} {parsed[2]}")
+    return conditions
 
 
 def _check(value: Any, at: KeyPath) -> None:
@@ -167,7 +169,7 @@ class Requests(Custom):
 
 
 _COUNT: Schema = {"type": ["integer", "string"], "description": "a number, or all"}
-_RESERVED: Schema = {
+_RESERVATION_SCHEMA: Schema = {
     "type": "object",
     "properties": {
         "driver": {"type": "string"},
@@ -177,7 +179,7 @@ _RESERVED: Schema = {
     },
     "additionalProperties": False,
 }
-_ASKED: Schema = {
+_REQUEST_SCHEMA: Schema = {
     "type": "object",
     "properties": {
         "kind": {"type": "string"},
@@ -188,15 +190,22 @@ _ASKED: Schema = {
     "required": ["kind"],
     "additionalProperties": False,
 }
-_ABOUT = "[GPUs and other devices](devices.md)"
+_DESCRIPTION = "[GPUs and other devices](devices.md)"
 DEVICES = (
-    Field("gpus", "", Custom(_gpus, schema={"anyOf": [_COUNT, {"type": "array", "items": _RESERVED}]}), _ABOUT),
+    Field(
+        "gpus",
+        "",
+        Custom(_read_gpus, schema={"anyOf": [_COUNT, {"type": "array", "items": _RESERVATION_SCHEMA}]}),
+        _DESCRIPTION,
+    ),
     Field(
         "deploy.resources.reservations.devices",
         "",
-        Custom(_reservations, schema={"type": "array", "items": _RESERVED}),
-        _ABOUT,
+        Custom(_read_reservations, schema={"type": "array", "items": _RESERVATION_SCHEMA}),
+        _DESCRIPTION,
     ),
-    Field("x-fairway.devices", "", Custom(_read_devices, schema={"type": "array", "items": _ASKED}), _ABOUT),
+    Field(
+        "x-fairway.devices", "", Custom(_read_devices, schema={"type": "array", "items": _REQUEST_SCHEMA}), _DESCRIPTION
+    ),
     Field("x-fairway.devices", "resources.devices", Requests(lambda value, spec, at: None, _check), label="device"),
 )

@@ -49,11 +49,12 @@ class _Export(Part):
 
 def exported_ports(spec: objects.ServiceSpec) -> list[int]:
     """Returns the TCP ports that an exported service offers to other regions."""
-    declared = (port.target for port in spec.ports if port.protocol == "tcp")
-    return sorted(set(spec.export.ports or ([spec.http.port] if spec.http.port else declared)))
+    tcp_ports = (port.target for port in spec.ports if port.protocol == "tcp")
+    return sorted(set(spec.export.ports or ([spec.http.port] if spec.http.port else tcp_ports)))
 
 
 def names_regions(policy: objects.Policy | objects.ServicePolicy) -> bool:
+    """Returns whether any rule of the policy has a peer in another region."""
     return any(peer.HasField("remote") for rule in (*policy.ingress.rules, *policy.egress.rules) for peer in rule.peers)
 
 

@@ -17,7 +17,7 @@ FILE_BYTES_MAX = 500 << 10  # per secret or config
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 _SOURCES = ("file", "environment", "content")
 GENERATE = "x-fairway"  # the key under which a secret sets `generate`
-_NOT_BOTH = "is generated, so it cannot have a file or a variable as well"
+_GENERATED_WITH_SOURCE = "is generated, so it cannot have a file or a variable as well"
 _HINTS = {
     "driver": "Fairway keeps it itself",
     "driver_opts": "Fairway keeps it itself",
@@ -37,29 +37,29 @@ def content_problem(content: bytes) -> str:
     return f"is larger than {FILE_BYTES_MAX >> 10} KiB" if len(content) > FILE_BYTES_MAX else ""
 
 
-def settle_files(app: control.AppSpec, data: Mapping[str, Any], top: KeyPath, values: Mapping[Path, str]) -> None:
+def settle_files(app: control.AppSpec, data: Mapping[str, Any], root: KeyPath, values: Mapping[Path, str]) -> None:
     """Gives the secrets and configs in use their cluster names, and adds the content of non-external ones to `app`.
 
     `values` maps the path of a definition, such as ("secrets", "password"), to the value of its `environment` variable.
     """
-    defined = {
-        (kind, key): _definition(entry, kind, f"{app.name}_{key}", key, top[section][key])
+    definitions = {
+        (kind, key): _read_definition(entry, kind, f"{app.name}_{key}", key, root[section][key])
         for section, kind in FILE_KINDS.items()
-        for key, entry in entries(data.get(section), top[section]).items()
+        for key, entry in entries(data.get(section), root[section]).items()
     }
     contents: dict[tuple[int, str], bytes] = {}
-    for path, mount in top.findings.files:
-        definition = defined.get((mount.kind, mount.name))
+    for path, mount in root.findings.files:
+        definition = definitions.get((mount.kind, mount.name))
         if definition is None:
-            word = FILE_KIND_NAMES[mount.kind]
-            message = f"names the {word} {mount.name!r}, which the file does not define under {word}s"
-            KeyPath(top.findings, path).refuse(message)
+            kind_name = FILE_KIND_NAMES[mount.kind]
+            message = f"names the {kind_name} {mount.name!r}, which the file does not define under {kind_name}s"
+            KeyPath(root.findings, path).refuse(message)
             continue
         mount.name = definition.name
         if not definition.source:
             continue
         key = (mount.kind, mount.name)
-        content = definition.content if definition.content is not None else _content(definition, values)
+        content = definition.content if definition.content is not None else _read_content(definition, values)
         definition.content = content
         if key not in contents:
             app.files.add(
@@ -79,20 +79,20 @@ class _Definition:
     """Holds one entry of the top-level `secrets` or `configs`."""
 
     at: KeyPath
-    name: str  # in the cluster
+    name: str  # its name in the cluster
     labels: dict[str, str]
     source: str = ""  # the key that supplies the content; empty if external
     value: str = ""  # the value of that key
     content: bytes | None = None  # cached after the first read
 
 
-def _definition(value: Any, kind: int, name: str, key: str, at: KeyPath) -> _Definition:
+def _read_definition(value: Any, kind: int, name: str, key: str, at: KeyPath) -> _Definition:
     settings = {option: setting for option, setting in entries(value, at).items() if setting is not None}
     allowed_sources = [source for source in _SOURCES if source != "content" or kind == objects.FILE_KIND_CONFIG]
     for option in settings.keys() - {*allowed_sources, "name", "external", "labels"}:
         if not option.startswith("x-"):
-            why = f" ({_HINTS[option]})" if option in _HINTS else ""
-            at[option].refuse(f"is not supported by Fairway{why}")
+            hint = f" ({_HINTS[option]})" if option in _HINTS else ""
+            at[option].refuse(f"is not supported by Fairway{hint}")
     try:
         external = isinstance(settings.get("external"), dict) or Flag().parse(settings.get("external") or False)
         definition = _Definition(at, text_of(settings.get("name")) or (key if external else name), {})
@@ -107,7 +107,7 @@ def _definition(value: Any, kind: int, name: str, key: str, at: KeyPath) -> _Def
             at.refuse(
                 f"needs one of {', '.join(allowed_sources)}, or external: true"
                 if GENERATE not in sources
-                else _NOT_BOTH
+                else _GENERATED_WITH_SOURCE
             )
         elif not external:
             definition.source, definition.value = sources[0], text_of(settings[sources[0]])
@@ -127,26 +127,26 @@ def _generates(value: Any, kind: int, at: KeyPath) -> bool:
     return Flag().parse(settings.get("generate") or False)
 
 
-def _content(found: _Definition, values: Mapping[Path, str]) -> bytes:
+def _read_content(definition: _Definition, values: Mapping[Path, str]) -> bytes:
     """Reads the content of a secret or config. Error messages never quote it."""
-    at = found.at[found.source]
-    text = found.value
-    if found.source == GENERATE:
+    at = definition.at[definition.source]
+    text = definition.value
+    if definition.source == GENERATE:
         return b""
-    if found.source == "file":
+    if definition.source == "file":
         try:
             content = at.findings.read_file(text, FILE_BYTES_MAX + 1)
         except OSError as error:
             at.refuse_as_missing(f"{text} cannot be read: {error.strerror or error}")
             return b""
-    elif found.source == "environment":
-        if found.at.path not in values:
+    elif definition.source == "environment":
+        if definition.at.path not in values:
             at.refuse_as_missing(f"names the variable {text}, which is not set")
             return b""
-        content = values[found.at.path].encode()
+        content = values[definition.at.path].encode()
     else:
         content = text.encode()
     if problem := content_problem(content):
-        is_withheld = not content and found.source != "content"  # CI blanks secrets for pull requests, for example
+        is_withheld = not content and definition.source != "content"  # CI blanks secrets for pull requests, for example
         (at.refuse_as_missing if is_withheld else at.refuse)(problem)
     return content

@@ -66,17 +66,19 @@ def in_tenant(name: str, tenant: str) -> str:
     return name if tenant in ("", "default") else f"{name} (tenant {tenant})"
 
 
-_IN_A_TENANT = (
+_TENANT_COMMANDS = (
     r"alert attach backup\sls\s--volume build chaos config cp debug deploy down events exec fault image inspect "
     "logs ls net network plan ps registry render restart rm route run scale secret service show stats stop task "
     "trigger volume webhook why"
 )
-_HINT = re.compile(rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_IN_A_TENANT.split())})\b(?![^`'\n]*--tenant))")
+_SUGGESTED_COMMAND = re.compile(
+    rf"(?<![\w/.-])fairway (?=(?:{'|'.join(_TENANT_COMMANDS.split())})\b(?![^`'\n]*--tenant))"
+)
 
 
 def for_tenant(text: str, tenant: str) -> str:
     """Adds --tenant to the commands that a message suggests."""
-    return _HINT.sub(lambda _: f"fairway --tenant {shlex.quote(tenant)} ", text) if tenant else text
+    return _SUGGESTED_COMMAND.sub(lambda _: f"fairway --tenant {shlex.quote(tenant)} ", text) if tenant else text
 
 
 def advice_in(tenant: str, text: str) -> str:

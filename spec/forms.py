@@ -34,8 +34,8 @@ class SealedLines(Sealed):
 
 
 def _ca_problem(text: str) -> str:
-    public = "BEGIN CERTIFICATE" in text and "PRIVATE KEY" not in text
-    return "" if public else "must be certificates in PEM, without a key"
+    is_valid = "BEGIN CERTIFICATE" in text and "PRIVATE KEY" not in text
+    return "" if is_valid else "must be certificates in PEM, without a key"
 
 
 CA_PEM = Text(rule=_ca_problem, characters_max=65_536)
@@ -84,16 +84,16 @@ class Form(Table):
             self._settle(message)
 
 
-def table_of(place: str) -> Table:
+def table_of(reference: str) -> Table:
     """Imports the table named by "module:NAME"."""
-    module, _, name = place.partition(":")
-    found = getattr(importlib.import_module(module), name)
-    assert isinstance(found, Table), place
-    return found
+    module, _, name = reference.partition(":")
+    table = getattr(importlib.import_module(module), name)
+    assert isinstance(table, Table), reference
+    return table
 
 
-def form_of(place: str) -> Form:
+def form_of(reference: str) -> Form:
     """Imports the form named by "module:NAME", as listed in spec/stored.py."""
-    found = table_of(place)
-    assert isinstance(found, Form), place
-    return found
+    form = table_of(reference)
+    assert isinstance(form, Form), reference
+    return form

@@ -27,17 +27,17 @@ from spec.table import Field, Part, Table
 FORMS = ("CMD", "CMD-SHELL", "NONE")
 DISABLED = ["NONE"]
 PROBE_KINDS = ("start", "live", "ready", "primary")
-WAYS = ("http", "tcp", "grpc", "exec")
+WAYS = ("http", "tcp", "grpc", "exec")  # the methods by which a probe checks a task
 COUNT_MAX = 1_000
 DAY_MS = 86_400_000
 HEADERS_MAX = 32
-WORDS_MAX = 256
+WORDS_MAX = 256  # arguments of a probe's command
 _SHELL = ("/bin/sh", "-c")
-_EXPECTED = re.compile(r"\s*([1-5]\d\d)\s*(?:-\s*([1-5]\d\d)\s*)?")
+_STATUS_RANGE = re.compile(r"\s*([1-5]\d\d)\s*(?:-\s*([1-5]\d\d)\s*)?")
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 
-def _test(value: Any, check: Any, at: KeyPath) -> None:
+def _read_test(value: Any, check: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         check.test.extend(text_of(word) for word in value)
     elif text := text_of(value):
@@ -56,7 +56,7 @@ def _check_test(value: Any, at: KeyPath) -> None:
         at.refuse("takes one command line after CMD-SHELL")
 
 
-def _disable(value: Any, check: Any, at: KeyPath) -> None:
+def _read_disable(value: Any, check: Any, at: KeyPath) -> None:
     if Flag().parse(value):
         del check.test[:]
         check.test.extend(DISABLED)
@@ -67,7 +67,10 @@ _DEFAULTS = {"interval_ms": 30_000, "timeout_ms": 30_000, "retries": 3, "start_i
 
 HEALTHCHECK = Table(
     Field(
-        "test", "test", Custom(_test, _check_test, schema={"type": ["string", "array"]}), "Command to run, as in Docker"
+        "test",
+        "test",
+        Custom(_read_test, _check_test, schema={"type": ["string", "array"]}),
+        "Command to run, as in Docker",
     ),
     Field("interval", "interval_ms", Duration(1), "Time between checks"),
     Field("timeout", "timeout_ms", Duration(1), "Maximum time of a check"),
@@ -75,7 +78,10 @@ HEALTHCHECK = Table(
     Field("start_period", "start_period_ms", Duration(), "Time after the start in which failures do not count"),
     Field("start_interval", "start_interval_ms", Duration(1), "Time between checks during the start period"),
     Field(
-        "disable", "", Custom(_disable, schema=Flag.schema), "Turns off the health check, including that of the image"
+        "disable",
+        "",
+        Custom(_read_disable, schema=Flag.schema),
+        "Turns off the health check, including that of the image",
     ),
 )
 
@@ -100,18 +106,18 @@ class Healthcheck(Part):
 
 def status_range(text: str) -> tuple[int, int]:
     """Parses "204" as (204, 204) and "200-399" as (200, 399). Raises ValueError."""
-    match = _EXPECTED.fullmatch(text)
+    match = _STATUS_RANGE.fullmatch(text)
     low, high = (int(match[1]), int(match[2] or match[1])) if match else (0, -1)
     if low > high:
         raise ValueError(f"{text!r} is not a status or a range of them, like 200-399")
     return low, high
 
 
-def _expect(value: Any, probe: Any, at: KeyPath) -> None:
+def _read_expect(value: Any, probe: Any, at: KeyPath) -> None:
     probe.status_min, probe.status_max = status_range(text_of(value))
 
 
-def _headers(value: Any, probe: Any, at: KeyPath) -> None:
+def _read_headers(value: Any, probe: Any, at: KeyPath) -> None:
     for _, name, text in pairs(value, at):
         probe.headers.add(name=name, value=text or "")
 
@@ -120,7 +126,7 @@ def _check_headers(value: Any, at: KeyPath) -> None:
     if len(value) > HEADERS_MAX:
         at.refuse(f"has {len(value)} headers; the limit is {HEADERS_MAX}")
     for header in value:
-        if not _HEADER_NAME.fullmatch(header.name) or any(sign in header.value for sign in "\r\n\0"):
+        if not _HEADER_NAME.fullmatch(header.name) or any(character in header.value for character in "\r\n\0"):
             at[header.name].refuse("is not a header")
 
 
@@ -130,7 +136,7 @@ def path_problem(path: str) -> str:
     return f"{path!r} is not a path; it begins with / and has no spaces, like /healthz?deep=1"
 
 
-def _command(name: str) -> Custom:
+def _command_kind(name: str) -> Custom:
     """Returns the kind of a command in the container: a list of words, or a line for the shell."""
 
     def fill(value: Any, probe: Any, at: KeyPath) -> None:
@@ -159,10 +165,10 @@ _PROBE = Table(
                 Field(
                     "headers",
                     "headers",
-                    Custom(_headers, _check_headers, schema=Pairs.schema),
+                    Custom(_read_headers, _check_headers, schema=Pairs.schema),
                     "Headers of the request",
                 ),
-                Field("expect", "", Custom(_expect), 'Expected status or range; "200-399" by default'),
+                Field("expect", "", Custom(_read_expect), 'Expected status or range; "200-399" by default'),
                 Field("scheme", "tls", _SCHEME, "`https` does not verify the certificate"),
             )
         ),
@@ -181,7 +187,7 @@ _PROBE = Table(
         ),
         "grpc.health.v1.Health",
     ),
-    Field("exec", "exec", _command("exec"), "A command in the container"),
+    Field("exec", "exec", _command_kind("exec"), "A command in the container"),
     Field("interval", "interval_ms", Duration(100, DAY_MS), "Time between probes"),
     Field("timeout", "timeout_ms", Duration(1, DAY_MS), "Maximum time of a probe"),
     Field("failures", "failures", Integer(1, COUNT_MAX), "Consecutive failures before the probe fails"),
@@ -195,7 +201,10 @@ _PROBE = Table(
 _PRIMARY_PROBE = Table(
     *_PROBE.fields,
     Field(
-        "hand_over", "hand_over", _command("hand_over"), "Runs in the primary to move the role before a planned stop"
+        "hand_over",
+        "hand_over",
+        _command_kind("hand_over"),
+        "Runs in the primary to move the role before a planned stop",
     ),
     hints=_PROBE.hints,
 )
@@ -213,14 +222,14 @@ class _Probe(Part):
         super().check(value, at)
 
 
-def _live_passes(context: Any, at: KeyPath) -> None:
+def _check_live_successes(context: Any, at: KeyPath) -> None:
     if context.live.successes > 1:
         at["successes"].refuse("must be 1 for live probes")
 
 
 PROBES = Table(
     Field("start", "start", _Probe(_PROBE), "Other probes begin once it has passed. If it fails, the task is replaced"),
-    Field("live", "live", _Probe(_PROBE), "If it fails, the task is replaced", rule=_live_passes),
+    Field("live", "live", _Probe(_PROBE), "If it fails, the task is replaced", rule=_check_live_successes),
     Field("ready", "ready", _Probe(_PROBE), "If it fails, the task gets no traffic until it passes again"),
     Field(
         "primary",
@@ -240,11 +249,13 @@ PROBES = Table(
 
 class _Probes(Part):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        none = objects.Probes()
-        was = old or none
-        now = new or none
-        found = [f"{kind} probe changed" for kind in PROBE_KINDS if getattr(was, kind) != getattr(now, kind)]
-        return found + (["on_unhealthy changed"] if was.keep_unhealthy != now.keep_unhealthy else [])
+        empty = objects.Probes()
+        old_probes = old or empty
+        new_probes = new or empty
+        reasons = [
+            f"{kind} probe changed" for kind in PROBE_KINDS if getattr(old_probes, kind) != getattr(new_probes, kind)
+        ]
+        return reasons + (["on_unhealthy changed"] if old_probes.keep_unhealthy != new_probes.keep_unhealthy else [])
 
     def check(self, value: Any, at: KeyPath) -> None:
         if not value.ListFields():

@@ -28,7 +28,7 @@ OVERLAPS = {
 _UNORDERED = Choice({"ordered": False, "unordered": True})
 
 
-def _stateful(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_stateful(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads `stateful`, which is a boolean or a mapping with `order` and `restart`."""
     if isinstance(value, dict):
         for key in value.keys() - {"order", "restart"}:
@@ -63,7 +63,7 @@ def _check_stateful(context: Any, at: KeyPath) -> None:
         at.refuse("is for replicated services")
 
 
-def _for_jobs(context: Any, at: KeyPath) -> None:
+def _check_is_job(context: Any, at: KeyPath) -> None:
     if context.spec.kind not in JOBS:
         at.refuse("is for jobs: set deploy.mode to replicated-job or global-job")
 
@@ -113,8 +113,8 @@ def _format_schedule(schedule: Any) -> str:
 
 class _Job(Part):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        none = objects.Job()
-        return [f"job's {reason}" for reason in self.table.changes(old or none, new or none)]
+        empty = objects.Job()
+        return [f"job's {reason}" for reason in self.table.changes(old or empty, new or empty)]
 
 
 KIND = (
@@ -127,33 +127,33 @@ KIND = (
     Field(
         "x-fairway.stateful",
         "stateful",
-        _Stateful(_stateful, schema={"type": ["boolean", "string", "object"]}),
+        _Stateful(_read_stateful, schema={"type": ["boolean", "string", "object"]}),
         "[Stable names and separate volumes](stateful.md) for tasks",
         rule=_check_stateful,
     ),
-    Field("x-fairway.job", "job", _Job(_JOB), "[Options of a job](jobs.md)", restarts=False, rule=_for_jobs),
+    Field("x-fairway.job", "job", _Job(_JOB), "[Options of a job](jobs.md)", restarts=False, rule=_check_is_job),
     Field(
         "x-fairway.schedule",
         "schedule",
         _Schedule(_SCHEDULE),
         "[Schedule of a job](jobs.md#schedules)",
         restarts=False,
-        rule=_for_jobs,
+        rule=_check_is_job,
     ),
 )
 
 
-def settle_job(spec: Any, given: Any, at: KeyPath) -> None:
+def settle_job(spec: Any, settings: Any, at: KeyPath) -> None:
     """Applies a job's restart defaults: failed tasks are retried JOB_TRIES_MAX times unless the file overrides it."""
     if spec.kind not in JOBS:
         return
-    policy = entries(entries(given.get("deploy"), at).get("restart_policy"), at)
+    policy = entries(entries(settings.get("deploy"), at).get("restart_policy"), at)
     if spec.restart.condition == objects.RestartPolicy.CONDITION_ANY:
-        again = "would run successful jobs again"
+        problem = "would run successful jobs again"
         if policy.get("condition"):
-            at["deploy"]["restart_policy"]["condition"].refuse(f"{again}; use on-failure or none")
-        elif given.get("restart"):
-            at["restart"].refuse(f'{again}; use on-failure or "no"')
+            at["deploy"]["restart_policy"]["condition"].refuse(f"{problem}; use on-failure or none")
+        elif settings.get("restart"):
+            at["restart"].refuse(f'{problem}; use on-failure or "no"')
         spec.restart.condition = objects.RestartPolicy.CONDITION_ON_FAILURE
-    if not spec.restart.max_attempts and "max_attempts" not in policy and not given.get("restart"):
+    if not spec.restart.max_attempts and "max_attempts" not in policy and not settings.get("restart"):
         spec.restart.max_attempts = JOB_TRIES_MAX

@@ -84,16 +84,16 @@ class Text(Kind):
         what: str = "a text",
     ) -> None:
         super().__init__(rule)
-        self._form = re.compile(form) if form else None
-        self._like = like
+        self._pattern = re.compile(form) if form else None
+        self._example = like
         self._what = what
         self._characters_max = characters_max
 
     def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._characters_max:
             at.refuse(f"has {len(value)} characters; the limit is {self._characters_max}")
-        elif self._form is not None and value and not self._form.fullmatch(value):
-            at.refuse(f"{value!r} is not {self._what}" + (f"; write it like {self._like}" if self._like else ""))
+        elif self._pattern is not None and value and not self._pattern.fullmatch(value):
+            at.refuse(f"{value!r} is not {self._what}" + (f"; write it like {self._example}" if self._example else ""))
         elif "\0" in value:
             at.refuse("contains a NUL character")
         else:
@@ -110,10 +110,10 @@ class Flag(Kind):
     schema = _FLAG_SCHEMA
 
     def parse(self, value: Any) -> bool:
-        found = value if isinstance(value, bool) else _FLAG_WORDS.get(text_of(value).strip().lower())
-        if found is None:
+        flag = value if isinstance(value, bool) else _FLAG_WORDS.get(text_of(value).strip().lower())
+        if flag is None:
             raise ValueError(f"{value!r} is neither true nor false")
-        return found
+        return flag
 
     def format_value(self, value: Any) -> str:
         return yes_or_no(value)
@@ -132,7 +132,7 @@ class Amount(Kind):
 
     def parse(self, value: Any) -> int:
         number = self.number(text_of(value).strip())
-        if problem := self._outside(number):
+        if problem := self._range_problem(number):
             raise ValueError(problem)
         return number
 
@@ -141,12 +141,12 @@ class Amount(Kind):
         raise NotImplementedError
 
     def check(self, value: Any, at: KeyPath) -> None:
-        if problem := self._outside(value):
+        if problem := self._range_problem(value):
             at.refuse(problem)
         else:
             super().check(value, at)
 
-    def _outside(self, value: int) -> str:
+    def _range_problem(self, value: int) -> str:
         if value < self._low:
             return f"must be at least {self.format_value(self._low)}"
         return f"must be at most {self.format_value(self._high)}" if value > self._high else ""
@@ -262,17 +262,17 @@ class TextList(Kind):
 
     def __init__(self, each: Kind | None = None, *, count_max: int = 256, what: str = "entries") -> None:
         super().__init__()
-        self._each = each or Text()
+        self._item_kind = each or Text()
         self._count_max = count_max
         self._what = what
-        self.schema = {"anyOf": [self._each.schema, {"type": "array", "items": self._each.schema}]}
+        self.schema = {"anyOf": [self._item_kind.schema, {"type": "array", "items": self._item_kind.schema}]}
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
         seen = set(target)
         for place, item in elements(value, at, single=True):
             try:
-                parsed = self._each.parse(item)
+                parsed = self._item_kind.parse(item)
             except ValueError as error:
                 place.refuse(str(error))
             else:
@@ -285,13 +285,13 @@ class TextList(Kind):
             at.refuse(f"has {len(value)} {self._what}; the limit is {self._count_max}")
             return
         for index, item in enumerate(value):
-            self._each.check(item, at[index])
+            self._item_kind.check(item, at[index])
 
     def format_value(self, value: Any) -> str:
-        return shortened(", ".join(map(self._each.format_value, value)))
+        return shortened(", ".join(map(self._item_kind.format_value, value)))
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return set_changes(label, old, new, self._each.format_value) or [f"{label}: another order"]
+        return set_changes(label, old, new, self._item_kind.format_value) or [f"{label}: another order"]
 
 
 _WORDS_SCHEMA: Schema = {"anyOf": [{"type": ["string", "null"]}, {"type": "array", "items": Kind.schema}]}
@@ -373,22 +373,22 @@ class Pairs(Kind):
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         """Describes each changed entry, as in `environment LOG: info -> debug`. Hides values that look secret."""
-        was = old or {}
-        now = new or {}
+        old_pairs = old or {}
+        new_pairs = new or {}
         reasons = []
-        for key in sorted({*was, *now}):
-            before = was.get(key)
-            after = now.get(key)
+        for key in sorted({*old_pairs, *new_pairs}):
+            before = old_pairs.get(key)
+            after = new_pairs.get(key)
             if before == after:
                 continue
-            hidden = self._secret is not None and any(self._secret(key, text or "") for text in (before, after))
+            is_hidden = self._secret is not None and any(self._secret(key, text or "") for text in (before, after))
             if before is None:
-                reasons.append(f"{label} {key} added" + ("" if hidden else f": {quoted(after)}"))
+                reasons.append(f"{label} {key} added" + ("" if is_hidden else f": {quoted(after)}"))
             elif after is None:
                 reasons.append(f"{label} {key} removed")
             else:
-                change = "changed" if hidden else f"{quoted(before)} -> {quoted(after)}"
-                reasons.append(f"{label} {key}{' ' if hidden else ': '}{change}")
+                change = "changed" if is_hidden else f"{quoted(before)} -> {quoted(after)}"
+                reasons.append(f"{label} {key}{' ' if is_hidden else ': '}{change}")
         return reasons
 
 
@@ -431,12 +431,12 @@ class Custom(Kind):
         return self._none if value is None else self.format_value(value)
 
 
-def ignored(why: str) -> Custom:
+def ignored(reason: str) -> Custom:
     """Returns a kind that accepts a Compose key and warns that it has no effect."""
 
     def fill(value: Any, message: Any, at: KeyPath) -> None:
         if value:
-            at.warn(f"has no effect: {why}")
+            at.warn(f"has no effect: {reason}")
 
     return Custom(fill, schema={})
 
@@ -485,16 +485,17 @@ def entries(value: Any, at: KeyPath) -> Mapping[str, Any]:
 def pairs(value: Any, at: KeyPath) -> list[tuple[KeyPath, str, str | None]]:
     """Returns (key path, name, value or None) for each entry of a mapping or a list of "name=value"."""
     is_list = isinstance(value, list)
-    found = []
-    for key, item in enumerate(value) if is_list else entries(value, at).items():
+    result = []
+    items = enumerate(value) if is_list else entries(value, at).items()
+    for key, item in items:
         try:
             text = text_of(item)
         except ValueError as error:
             at[key].refuse(str(error))
             continue
         name, equals, rest = text.partition("=") if is_list else (str(key), item is not None, text)
-        found.append((at[key], name, rest if equals else None))
-    return found
+        result.append((at[key], name, rest if equals else None))
+    return result
 
 
 def command(value: Any, at: KeyPath) -> list[str]:
@@ -515,8 +516,8 @@ def one_of(names: Iterable[str]) -> str:
 
 
 def shortened(text: str, characters_max: int = LABEL_CHARACTERS_MAX) -> str:
-    shown = " ".join(text.split())
-    return shown if len(shown) <= characters_max else shown[: characters_max - 3] + "..."
+    one_line = " ".join(text.split())
+    return one_line if len(one_line) <= characters_max else one_line[: characters_max - 3] + "..."
 
 
 def quoted(text: str | None) -> str:
@@ -525,6 +526,6 @@ def quoted(text: str | None) -> str:
 
 def set_changes(label: str, old: Any, new: Any, shown: Callable[[Any], str]) -> list[str]:
     """Describes the elements removed from and added to a list. `shown` formats one element."""
-    was, now = ({shown(item) for item in side or ()} for side in (old, new))
-    removed = [f"{label} {item} removed" for item in sorted(was - now)]
-    return removed + [f"{label} {item} added" for item in sorted(now - was)]
+    old_texts, new_texts = ({shown(item) for item in items or ()} for items in (old, new))
+    removed = [f"{label} {item} removed" for item in sorted(old_texts - new_texts)]
+    return removed + [f"{label} {item} added" for item in sorted(new_texts - old_texts)]

@@ -1,4 +1,4 @@
-"""Lists the feature level that each part of an app needs, for the command line and the leader alike. Pure."""
+"""Lists the feature level that each part of an app needs, for the command line and the leader alike."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from spec.volumes.storage import is_tracked
 FIRST_NEW_FIELD = 40  # in every message of proto/http.proto
 
 # The first and last field numbers that COMPOSE_LEVEL added to each message.
-_FIELDS: dict[str, tuple[int, int]] = {
+_COMPOSE_FIELD_RANGES: dict[str, tuple[int, int]] = {
     "ServiceSpec": (70, 79),
     "ContainerSpec": (90, 99),
     "Mount": (30, 44),
@@ -41,8 +41,8 @@ _FIELDS: dict[str, tuple[int, int]] = {
 
 def needs_compose_level(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service sets a field that needs COMPOSE_LEVEL."""
-    parts: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
-    return any(_sets_field_in_range(part) for part in parts)
+    messages: list[Message] = [spec, spec.container, *spec.container.mounts, *spec.depends_on, *spec.ports]
+    return any(_sets_field_in_range(message) for message in messages)
 
 
 def needs_storage_level(spec: objects.ServiceSpec) -> bool:
@@ -58,9 +58,9 @@ def has_hostname_template(spec: objects.ServiceSpec) -> bool:
     return "{{" in spec.container.hostname
 
 
-def _sets_field_in_range(part: Message) -> bool:
-    first, last = _FIELDS[part.DESCRIPTOR.name]
-    return any(first <= field.number <= last for field, _ in part.ListFields())
+def _sets_field_in_range(message: Message) -> bool:
+    first, last = _COMPOSE_FIELD_RANGES[message.DESCRIPTOR.name]
+    return any(first <= field.number <= last for field, _ in message.ListFields())
 
 
 def has_new_keys(message: Message) -> bool:
@@ -69,14 +69,14 @@ def has_new_keys(message: Message) -> bool:
         if field.number >= FIRST_NEW_FIELD:
             return True
         kind = field.message_type
-        is_part = kind is not None and kind.file is Http.DESCRIPTOR.file and not kind.GetOptions().map_entry
-        if is_part and any(map(has_new_keys, [value] if isinstance(value, Message) else value)):
+        is_nested_message = kind is not None and kind.file is Http.DESCRIPTOR.file and not kind.GetOptions().map_entry
+        if is_nested_message and any(map(has_new_keys, [value] if isinstance(value, Message) else value)):
             return True
     return False
 
 
 # Each row has a level, the feature's name as a plural phrase, and a test of whether a service uses it.
-_OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ...] = (
+_SERVICE_FEATURES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ...] = (
     (WORKLOADS_LEVEL, "secrets and configs", lambda spec: spec.container.files),
     (COMPOSE_LEVEL, "routes and the mesh", lambda spec: spec.HasField("http")),
     (COMPOSE_LEVEL, "the Compose keys that are new in 0.3", needs_compose_level),
@@ -97,7 +97,7 @@ _OF_SERVICES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]], ..
     (RELEASES_LEVEL, "secrets as variables", lambda spec: any(file.variable for file in spec.container.files)),
     (PRIMARY_LEVEL, "primary probes", has_primary_probe),
 )
-_OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
+_VOLUME_FEATURES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
     (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),
     (SITES_LEVEL, "backups of volumes", lambda spec: spec.HasField("backup")),
     (RECOVERY_LEVEL, "drills", lambda spec: spec.backup.drill_cron),
@@ -107,8 +107,16 @@ _OF_VOLUMES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
 
 def levels_needed(app: AppSpec) -> Iterator[tuple[int, str]]:
     """Yields each level that the app needs, with the name of the feature as a plural phrase."""
-    yield from ((level, what) for level, what, uses in _OF_SERVICES if any(map(uses, app.services.values())))
-    yield from ((level, what) for level, what, uses in _OF_VOLUMES if any(map(uses, app.volumes.values())))
+    yield from (
+        (level, feature)
+        for level, feature, is_used_by in _SERVICE_FEATURES
+        if any(map(is_used_by, app.services.values()))
+    )
+    yield from (
+        (level, feature)
+        for level, feature, is_used_by in _VOLUME_FEATURES
+        if any(map(is_used_by, app.volumes.values()))
+    )
     if app.roll_back_on_failure:
         yield RELEASES_LEVEL, "rollbacks of whole apps"
     if any(file.generate for file in app.files):

@@ -12,7 +12,7 @@ from spec.references import reference_problem
 from spec.table import Field, Parts, Table
 
 
-def _command(value: Any, hook: Any, at: KeyPath) -> None:
+def _read_command(value: Any, hook: Any, at: KeyPath) -> None:
     hook.command.extend(command(value, at))
 
 
@@ -29,7 +29,7 @@ _PROCESS = (
     Field("environment", "environment", Environment(), "Variables in addition to those of the container"),
 )
 HOOK = Table(
-    Field("command", "command", Custom(_command, schema=CommandLine.schema), "A process in the container"),
+    Field("command", "command", Custom(_read_command, schema=CommandLine.schema), "A process in the container"),
     *_PROCESS,
     Field("privileged", "", Custom(_refuse_privileged, schema=Flag.schema)),
 )
@@ -51,7 +51,8 @@ class _Hooks(Parts):
 
 class _InitTasks(Parts):
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        for index, task in enumerate(value if isinstance(value, list) else ()):
+        tasks = value if isinstance(value, list) else ()
+        for index, task in enumerate(tasks):
             if isinstance(task, dict) and not any(
                 text_of(task.get(key) and "set") for key in ("image", "command", "entrypoint")
             ):

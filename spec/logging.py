@@ -23,12 +23,12 @@ from spec.table import Field, Part, Table
 _FILES = objects.Logging.DRIVER_FILES
 # Both of Docker's file drivers map to one driver, which writes Fairway's own format.
 DRIVERS = {"json-file": _FILES, "local": _FILES, "none": objects.Logging.DRIVER_NONE, **log_receivers.DRIVERS}
-_LABELLED = "`fairway logs` shows the task of each line"
-_WAITS = "tasks wait if the log cannot be written fast enough"
+_LABELS_HINT = "`fairway logs` shows the task of each line"
+_BLOCKING_HINT = "tasks wait if the log cannot be written fast enough"
 _WITHOUT_EFFECT = {
-    **dict.fromkeys(("labels", "labels-regex", "env", "env-regex"), _LABELLED),
-    "mode": _WAITS,
-    "max-buffer-size": _WAITS,
+    **dict.fromkeys(("labels", "labels-regex", "env", "env-regex"), _LABELS_HINT),
+    "mode": _BLOCKING_HINT,
+    "max-buffer-size": _BLOCKING_HINT,
     "fluentd-async": "a slow receiver never blocks a task",
     "fluentd-buffer-limit": "unsent lines wait in the log, within max-size and max-file",
     "fluentd-request-ack": "acknowledgements are always requested",
@@ -36,7 +36,7 @@ _WITHOUT_EFFECT = {
 }
 
 
-def _driver(value: Any, logging: Any, at: KeyPath) -> None:
+def _read_driver(value: Any, logging: Any, at: KeyPath) -> None:
     name = text_of(value) or "json-file"
     if name in DRIVERS:
         logging.driver = DRIVERS[name]
@@ -52,7 +52,7 @@ def _store_receiver_option(value: Any, logging: Any, at: KeyPath) -> None:
     logging.options[str(at.path[-1])] = text_of(value)
 
 
-def _check_sent(value: Any, at: KeyPath) -> None:
+def _check_receiver_options(value: Any, at: KeyPath) -> None:
     if len(value) > len(log_receivers.ALL_OPTIONS):
         at.refuse("has unknown options")
 
@@ -89,13 +89,13 @@ LOGGING = Table(
     Field(
         "driver",
         "",
-        Custom(_driver, schema=word_of([*DRIVERS])),
+        Custom(_read_driver, schema=word_of([*DRIVERS])),
         "`json-file` and `local` keep logs on the task's host; `journald`, `syslog`, `fluentd` and `otlp` also send "
         "them to a receiver; `none` keeps nothing",
     ),
     *OPTIONS,
     *(Field(f"options.{name}", "", Custom(_store_receiver_option)) for name in sorted(log_receivers.ALL_OPTIONS)),
-    Field("options", "options", Custom(_store_receiver_option, _check_sent)),
+    Field("options", "options", Custom(_store_receiver_option, _check_receiver_options)),
     *(Field(f"options.{name}", "", ignored(why), f"No effect: {why}") for name, why in _WITHOUT_EFFECT.items()),
 )
 
@@ -105,21 +105,21 @@ class _Logging(Part):
         settings = entries(value, at)
         driver = text_of(settings.get("driver"))
         options = entries(settings.get("options"), at["options"])
-        kept = {
+        effective_options = {
             key: option
             for key, option in options.items()
             if driver != "none" and (driver in log_receivers.DRIVERS or key not in log_receivers.ALL_OPTIONS)
         }
-        for key in options.keys() - kept.keys():
+        for key in options.keys() - effective_options.keys():
             at["options"][key].warn(f"has no effect with the driver {driver or 'json-file'}")
-        super().fill({**settings, "options": kept}, message, name, at)
+        super().fill({**settings, "options": effective_options}, message, name, at)
 
     def check(self, value: Any, at: KeyPath) -> None:
         super().check(value, at)
         driver = log_receivers.driver_name(value.driver)
         for name, text in sorted(value.options.items()):
-            unsent = "has no effect with a driver that sends logs nowhere"
-            if problem := log_receivers.option_problem(driver, name, text) if driver else unsent:
+            no_receiver_problem = "has no effect with a driver that sends logs nowhere"
+            if problem := log_receivers.option_problem(driver, name, text) if driver else no_receiver_problem:
                 at["options"][name].refuse(problem)
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:

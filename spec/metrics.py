@@ -23,7 +23,7 @@ class _Metrics(Part):
         super().check(value, at)
 
 
-def _can_be_reached(context: Any, at: KeyPath) -> None:
+def _check_reachable(context: Any, at: KeyPath) -> None:
     if not context.spec.networks and not context.spec.container.host_network:
         at.refuse("needs a network, over which Prometheus reaches the tasks")
 
@@ -34,5 +34,5 @@ METRICS = Field(
     _Metrics(Table(*METRIC[:2], Field("tls", "tls", Flag(), "The port serves HTTPS"))),
     "List the tasks in [service discovery](metrics.md#metrics-of-your-services) for Prometheus",
     restarts=False,
-    rule=_can_be_reached,
+    rule=_check_reachable,
 )

@@ -43,21 +43,21 @@ DNS_NAME = rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*"
 _PORT_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,60}[A-Za-z0-9])?")
 
 
-def clash(one: objects.PortSpec, other: objects.PortSpec) -> bool:
+def clash(port: objects.PortSpec, other: objects.PortSpec) -> bool:
     """Returns whether both publish the same port on overlapping addresses."""
-    if one.published_last or other.published_last:
+    if port.published_last or other.published_last:
         return False  # another port of the range can be chosen
-    if not one.published or (one.published, one.protocol) != (other.published, other.protocol):
+    if not port.published or (port.published, port.protocol) != (other.published, other.protocol):
         return False
-    return one.host_ip == other.host_ip or not one.host_ip or not other.host_ip
+    return port.host_ip == other.host_ip or not port.host_ip or not other.host_ip
 
 
 def format_port(port: objects.PortSpec) -> str:
     """Formats a port, such as "8080 to 80/tcp"."""
-    where = f" at {port.host_ip}" if port.host_ip else ""
-    where += " of the task's host" if port.mode == objects.PortSpec.MODE_HOST else ""
+    location = f" at {port.host_ip}" if port.host_ip else ""
+    location += " of the task's host" if port.mode == objects.PortSpec.MODE_HOST else ""
     number = f"{port.published}-{port.published_last}" if port.published_last else str(port.published)
-    published = f"{number}{where} to " if port.published else ""
+    published = f"{number}{location} to " if port.published else ""
     return f"{published}{port.target}/{port.protocol}"
 
 
@@ -72,11 +72,11 @@ def address_problem(text: str) -> str:
     return "" if address_of(text) else f"{text!r} is not an IP address"
 
 
-def _ports(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_ports(value: Any, spec: Any, at: KeyPath) -> None:
     seen = {port.SerializeToString() for port in spec.ports}
     for place, entry in elements(value, at):
         try:
-            ports = _port(entry if isinstance(entry, dict) else {"target": entry}, place)
+            ports = _parse_port(entry if isinstance(entry, dict) else {"target": entry}, place)
         except ValueError as error:
             place.refuse(str(error))
             continue
@@ -87,7 +87,7 @@ def _ports(value: Any, spec: Any, at: KeyPath) -> None:
                 spec.ports.append(port)
 
 
-def _port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
+def _parse_port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
     for key in value.keys() - _PORT_KEYS:
         if not key.startswith("x-"):
             at[key].refuse("is not supported by Fairway")
@@ -119,27 +119,27 @@ def _port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
         published = [0] * len(targets)
     if len(published) != len(targets):
         raise ValueError(f"has {len(published)} published ports and {len(targets)} targets; each needs its own")
-    found = []
+    ports = []
     for number, target in zip(published, targets, strict=True):
         port = objects.PortSpec(target=target, published=number)
         port.MergeFrom(common)
-        found.append(port)
-    return found
+        ports.append(port)
+    return ports
 
 
-def _expose(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_expose(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads `expose`: ports that are load-balanced on the service's virtual IP but not published."""
     for place, entry in elements(value, at):
         text, slash, protocol = text_of(entry).partition("/")
         protocol = protocol.lower() if slash else "tcp"
-        known = {(port.protocol, port.target) for port in spec.ports}
+        existing_ports = {(port.protocol, port.target) for port in spec.ports}
         try:
             targets = port_range(text)
         except ValueError as error:
             place.refuse(str(error))
             continue
         for target in targets:
-            if (protocol, target) not in known:
+            if (protocol, target) not in existing_ports:
                 place.became("ports", len(spec.ports))
                 spec.ports.add(protocol=protocol, target=target)
 
@@ -172,10 +172,10 @@ def _check_ports(value: Any, at: KeyPath) -> None:
             place.refuse(f"{port.name!r} is not the name of a port; use letters, digits and '-', at most 62")
         if not port.published:
             continue
-        known = seen.setdefault((port.protocol, port.published), [])
-        if any(clash(port, other) for other in known):
+        same_number_ports = seen.setdefault((port.protocol, port.published), [])
+        if any(clash(port, other) for other in same_number_ports):
             place.refuse(f"publishes {port.published}/{port.protocol} a second time")
-        known.append(port)
+        same_number_ports.append(port)
         address = address_of(port.host_ip) if port.host_ip else None
         if port.host_ip and address is None:
             place.refuse(f"{port.host_ip!r} is not an IP address of hosts")
@@ -213,12 +213,12 @@ _WITHOUT_EFFECT = {
 }
 
 
-def _networks(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_networks(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         value = {text_of(entry): None for entry in value}
-    known = set(spec.networks)
+    existing_networks = set(spec.networks)
     for name, entry in entries(value, at).items():
-        if name not in known:
+        if name not in existing_networks:
             spec.networks.append(name)
         for key, setting in entries(entry, at[name]).items():
             if key == "aliases":
@@ -243,7 +243,7 @@ def _check_networks(context: Any, at: KeyPath) -> None:
             at.refuse(f"names the network {name!r}, which the file does not define under networks")
 
 
-def _aliases_check(value: Any, at: KeyPath) -> None:
+def _check_aliases(value: Any, at: KeyPath) -> None:
     for network in sorted(value):
         for alias in value[network].values:
             if re.fullmatch(DNS_NAME, alias.rstrip(".")) is None:
@@ -278,8 +278,8 @@ class _Hosts(Custom):
 
     def _check_hosts(self, value: Any, at: KeyPath) -> None:
         for index, host in enumerate(value):
-            known = host.address == HOST_GATEWAY or address_of(host.address) is not None
-            if re.fullmatch(DNS_NAME, host.name) is None or not known:
+            is_valid_address = host.address == HOST_GATEWAY or address_of(host.address) is not None
+            if re.fullmatch(DNS_NAME, host.name) is None or not is_valid_address:
                 at[index].refuse(
                     f'{host.name}={host.address} is not "NAME=ADDRESS" with an IP address or {HOST_GATEWAY}'
                 )
@@ -322,7 +322,7 @@ class _Address(Text):
 FLOATING_ADDRESS = _Address(rule=_floating_problem)
 
 
-_PORT: Schema = {
+_PORT_SCHEMA: Schema = {
     "type": "object",
     "properties": {
         "target": Integer.schema,
@@ -337,7 +337,7 @@ _PORT: Schema = {
     "patternProperties": {"^x-": {}},
     "additionalProperties": False,
 }
-_MEMBER: Schema = {
+_ATTACHMENT_SCHEMA: Schema = {
     "type": ["object", "null"],
     "properties": {
         "aliases": {"type": "array", "items": {"type": "string"}},
@@ -358,7 +358,7 @@ NETWORK = (
     Field(
         "ports",
         "ports",
-        Ports(_ports, _check_ports, schema={"type": "array", "items": {"anyOf": [Integer.schema, _PORT]}}),
+        Ports(_read_ports, _check_ports, schema={"type": "array", "items": {"anyOf": [Integer.schema, _PORT_SCHEMA]}}),
         "[Published](publishing.md) on **every** host. A task is ready only when its TCP ports answer",
         label="port",
         rule=_check_published,
@@ -366,18 +366,18 @@ NETWORK = (
     Field(
         "expose",
         "",
-        Custom(_expose, schema={"type": "array", "items": Integer.schema}),
+        Custom(_read_expose, schema={"type": "array", "items": Integer.schema}),
         "Ports for other services; not published",
     ),
     Field(
         "networks",
         "networks",
         Networks(
-            _networks,
+            _read_networks,
             schema={
                 "anyOf": [
                     {"type": "array", "items": {"type": "string"}},
-                    {"type": "object", "additionalProperties": _MEMBER},
+                    {"type": "object", "additionalProperties": _ATTACHMENT_SCHEMA},
                 ]
             },
         ),
@@ -387,7 +387,7 @@ NETWORK = (
         label="network",
         rule=_check_networks,
     ),
-    Field("networks", "network_aliases", Custom(lambda value, spec, at: None, _aliases_check), label="network aliases"),
+    Field("networks", "network_aliases", Custom(lambda value, spec, at: None, _check_aliases), label="network aliases"),
     Field(
         "dns",
         "container.dns_servers",

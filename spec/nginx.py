@@ -1,4 +1,4 @@
-"""Recognises nginx, which treats each address of a name as a separate server (net/dns/lookups.py). Pure."""
+"""Recognises nginx, which treats each address of a name as a separate server (net/dns/lookups.py)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Describes an overloaded leader for `status`, `doctor` and alerts. Pure."""
+"""Describes an overloaded leader for `status`, `doctor` and alerts."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ from spec.formatting import duration_text
 def overload_texts(overload: Overload) -> Iterator[tuple[str, str]]:
     """Yields a (problem, advice) pair for each sign of overload."""
     if overload.behind:
-        left = _seconds(overload.pause_left_ms)
-        silence = f"replaces no tasks of silent hosts, for at most {left}, and " if overload.pause_left_ms else ""
+        time_left = _seconds(overload.pause_left_ms)
+        pause_text = (
+            f"replaces no tasks of silent hosts, for at most {time_left}, and " if overload.pause_left_ms else ""
+        )
         yield (
-            f"the leader is behind with its work: it {silence}admits few calls",
+            f"the leader is behind with its work: it {pause_text}admits few calls",
             "give its host more CPU, or hand over with `fairway raft transfer`",
         )
     elif overload.busy:

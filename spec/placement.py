@@ -27,7 +27,7 @@ from spec.table import Field, Part, Table
 
 REPLICAS_MAX = 10_000
 RESTART_DELAY_MS = 1_000
-SPREAD_MAX = 3  # the scheduler's ranking has room for this many counts
+SPREAD_MAX = 3  # spread preferences per service; the scheduler's ranking has room for no more
 AFFINITIES_MAX = 8
 WEIGHT_MAX = 100
 PRIORITY_MAX = 1_000
@@ -50,10 +50,10 @@ class _Constraint(Text):
     def parse(self, value: Any) -> str:
         text = text_of(value).strip()
         try:
-            found = parse_constraint(text)
+            constraint = parse_constraint(text)
         except ValueError:
             return text  # `check` rejects it later
-        return f"{found.key} {'==' if found.equal else '!='} {text.partition('=')[2].lstrip('=').strip()}"
+        return f"{constraint.key} {'==' if constraint.equal else '!='} {text.partition('=')[2].lstrip('=').strip()}"
 
 
 CONSTRAINT = _Constraint(rule=constraint_problem)
@@ -64,7 +64,7 @@ class _Replicas(Integer):
         return []  # plans show the replica count separately
 
 
-def _restart(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_restart(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads `restart`: no, always, unless-stopped, on-failure or on-failure:ATTEMPTS."""
     text = text_of(value)
     name, colon, attempts = text.partition(":")
@@ -76,7 +76,7 @@ def _restart(value: Any, spec: Any, at: KeyPath) -> None:
         spec.restart.max_attempts = Integer(1, 1_000_000).parse(attempts)
 
 
-def _preferences(value: Any, placement: Any, at: KeyPath) -> None:
+def _read_preferences(value: Any, placement: Any, at: KeyPath) -> None:
     for place, entry in elements(value, at):
         preference = entries(entry, place)
         if set(preference) != {"spread"}:
@@ -107,7 +107,7 @@ _AFFINITY = Table(
 )
 
 
-def _affinities(anti: bool) -> Any:
+def _affinities_kind(anti: bool) -> Any:
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
         for place, entry in elements(value, at):
             affinity = spec.placement.affinities.add(anti=anti)
@@ -144,7 +144,7 @@ def _check_per_host(context: Any, at: KeyPath) -> None:
         at.refuse("has no effect with a global mode, which runs one task on each host")
 
 
-def _depends_on(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_depends_on(value: Any, spec: Any, at: KeyPath) -> None:
     if isinstance(value, list):
         value = {text_of(entry): {} for entry in value}
     for name, entry in entries(value, at).items():
@@ -171,19 +171,24 @@ def _check_dependencies(context: Any, at: KeyPath) -> None:
 
 class _Dependencies(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        shown = {value: word.removeprefix("service_").partition("_")[0] for word, value in DEPENDENCIES.items()}
-        was, now = ({f"on {one.service} ({shown[one.condition]})" for one in side or ()} for side in (old, new))
-        return [f"{label} {text} removed" for text in sorted(was - now)] + [
-            f"{label} {text} added" for text in sorted(now - was)
+        condition_names = {
+            value: word.removeprefix("service_").partition("_")[0] for word, value in DEPENDENCIES.items()
+        }
+        old_texts, new_texts = (
+            {f"on {dependency.service} ({condition_names[dependency.condition]})" for dependency in dependencies or ()}
+            for dependencies in (old, new)
+        )
+        return [f"{label} {text} removed" for text in sorted(old_texts - new_texts)] + [
+            f"{label} {text} added" for text in sorted(new_texts - old_texts)
         ]
 
 
-def _preempts(value: Any, precedence: Any, at: KeyPath) -> None:
+def _read_preempt(value: Any, precedence: Any, at: KeyPath) -> None:
     if not Flag().parse(value):
         precedence.never_preempts = True
 
 
-def _priority(value: Any, precedence: Any, at: KeyPath) -> None:
+def _read_priority(value: Any, precedence: Any, at: KeyPath) -> None:
     if number := Integer(-PRIORITY_MAX, PRIORITY_MAX).parse(value):
         precedence.priority = number
 
@@ -248,7 +253,7 @@ PLACEMENT = (
     Field(
         "deploy.placement.preferences",
         "placement.spread_over",
-        Custom(_preferences, _check_spread, _format_spread, {"type": "array"}),
+        Custom(_read_preferences, _check_spread, _format_spread, {"type": "array"}),
         "[Spread tasks](scheduling.md) over the values of a label",
         label="spread over",
         rule=_check_per_host,
@@ -272,13 +277,13 @@ PLACEMENT = (
     Field(
         "x-fairway.placement.affinity",
         "",
-        _affinities(anti=False),
+        _affinities_kind(anti=False),
         "[Prefer hosts](scheduling.md) near other services or with certain labels",
     ),
     Field(
         "x-fairway.placement.anti_affinity",
         "",
-        _affinities(anti=True),
+        _affinities_kind(anti=True),
         "[Avoid hosts](scheduling.md) near other services or with certain labels",
     ),
     Field(
@@ -291,7 +296,7 @@ PLACEMENT = (
     Field(
         "restart",
         "",
-        Custom(_restart, schema={"type": ["string", "boolean"]}),
+        Custom(_read_restart, schema={"type": ["string", "boolean"]}),
         "Tasks that exit are replaced by new ones, with a growing delay",
     ),
     Field(
@@ -305,7 +310,7 @@ PLACEMENT = (
         "depends_on",
         "depends_on",
         _Dependencies(
-            _depends_on,
+            _read_depends_on,
             schema={
                 "anyOf": [
                     {"type": "array", "items": {"type": "string"}},
@@ -321,14 +326,14 @@ PLACEMENT = (
     Field(
         "x-fairway.priority",
         "precedence.priority",
-        Custom(_priority, Integer(-PRIORITY_MAX, PRIORITY_MAX).check, str, Integer.schema, none="0"),
+        Custom(_read_priority, Integer(-PRIORITY_MAX, PRIORITY_MAX).check, str, Integer.schema, none="0"),
         "[Scheduling priority](scheduling.md#priorities), -1000 to 1000",
         restarts=False,
     ),
     Field(
         "x-fairway.preempt",
         "precedence.never_preempts",
-        Custom(_preempts, formatter=lambda value: yes_or_no(not value), schema=Flag.schema, none="yes"),
+        Custom(_read_preempt, formatter=lambda value: yes_or_no(not value), schema=Flag.schema, none="yes"),
         "`false`: never stop tasks with a [lower priority](scheduling.md#priorities)",
         label="preempts",
         restarts=False,

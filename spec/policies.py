@@ -10,7 +10,7 @@ from spec.problems import KeyPath
 from spec.table import Field, Table
 
 
-def _selects(value: Any, policy: Any, at: KeyPath) -> None:
+def _read_selects(value: Any, policy: Any, at: KeyPath) -> None:
     selector = entries(value, at)
     for key in selector.keys() - {"service", "app", "labels"}:
         hint = " (a policy selects services of its own tenant; set tenant of the policy)" if key == "tenant" else ""
@@ -31,7 +31,7 @@ POLICY = Table(
     Field(
         "selects",
         "selects",
-        Custom(_selects, _check_selects, schema={"type": "object"}),
+        Custom(_read_selects, _check_selects, schema={"type": "object"}),
         "`{}`: every service of the tenant",
         needs_value=True,
     ),

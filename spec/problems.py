@@ -40,8 +40,8 @@ class Diagnostics:
 
     problems: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
-    unknown_keys: set[Path] = field(default_factory=set)  # problems that are errors on any machine
-    missing_here: set[Path] = field(default_factory=set)  # problems with files or variables that a deployer may have
+    unknown_keys: set[Path] = field(default_factory=set)  # paths of unknown keys, which are errors on any machine
+    missing_here: set[Path] = field(default_factory=set)  # keys whose file or variable only this machine may lack
     pattern_instructions: int = 0  # RE2 instructions charged for the patterns checked so far
     read_file: Callable[[str, int], bytes] = no_file  # (absolute path, byte limit) -> content; raises OSError
     variables: Mapping[str, str] = field(default_factory=dict)  # the deploying user's variables
@@ -63,16 +63,16 @@ class KeyPath:
     One is created for every checked field, so the full path is built only when it is needed.
     """
 
-    __slots__ = ("_above", "_steps", "findings")
+    __slots__ = ("_parent", "_steps", "findings")
 
     def __init__(self, findings: Diagnostics, path: Path = (), above: KeyPath | None = None) -> None:
         self.findings = findings
         self._steps = path
-        self._above = above
+        self._parent = above
 
     @property
     def path(self) -> Path:
-        return (*self._above.path, *self._steps) if self._above is not None else self._steps
+        return (*self._parent.path, *self._steps) if self._parent is not None else self._steps
 
     def __getitem__(self, key: str | int) -> KeyPath:
         return KeyPath(self.findings, (key,), self)
@@ -86,6 +86,7 @@ class KeyPath:
         self.findings.origins[(*service, section, index)] = self.path
 
     def refuse(self, message: str) -> None:
+        """Records an error for this key, without raising."""
         self.findings.problems.append(Problem(self.path, message))
 
     def refuse_as_missing(self, message: str) -> None:

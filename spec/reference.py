@@ -40,7 +40,7 @@ MODULE = "spec.reference"
 SCHEMA = DOCS / "compose.schema.json"
 _BEGIN = "<!-- {}: made by python -m {} -->"
 _END = "<!-- end of {} -->"
-_SAME = "As in Docker"
+_AS_IN_DOCKER = "As in Docker"
 # Keys that are not listed here go into the first section, "Containers".
 _SECTIONS: dict[str, tuple[Field, ...]] = {
     "Scheduling and scaling": (*KIND, *PLACEMENT, *SCALING),
@@ -67,18 +67,18 @@ def parts() -> dict[str, list[str]]:
         "keys of a route": _description_table(ROUTE.rows()),
         "keys of mesh": _description_table(row for row in MESH.rows() if row[0].startswith(("allow", "transparent"))),
         "keys of export": _description_table(exports.TABLE.rows()),
-        "missing keys": _table([(f"`{key}`", f"{why[0].upper()}{why[1:]}") for key, why in sorted(HINTS.items())]),
+        "missing keys": _table([(f"`{key}`", f"{hint[0].upper()}{hint[1:]}") for key, hint in sorted(HINTS.items())]),
     }
 
 
 def _methods() -> list[str]:
     """Returns a table of the API methods, with one row for each right and scope."""
-    where = {Scope.OWN: "any grant", Scope.TENANT: "the tenant or app", Scope.CLUSTER: "the cluster"}
+    scope_names = {Scope.OWN: "any grant", Scope.TENANT: "the tenant or app", Scope.CLUSTER: "the cluster"}
     rules = sorted(METHODS["fairway.v1.Control"].items())
     rows = ["| right | least role | needed for | gRPC methods |", "| --- | --- | --- | --- |"]
-    for verb, scope in itertools.product(Verb, where):
+    for verb, scope in itertools.product(Verb, scope_names):
         if names := [name for name, rule in rules if (rule.verb, rule.scope) == (verb, scope)]:
-            rows.append(f"| `{verb.value}` | `{least_role(verb)}` | {where[scope]} | {', '.join(names)} |")
+            rows.append(f"| `{verb.value}` | `{least_role(verb)}` | {scope_names[scope]} | {', '.join(names)} |")
     return rows
 
 
@@ -106,9 +106,9 @@ def _description_table(rows: Iterable[tuple[str, Field]]) -> list[str]:
 
 def _keys() -> list[str]:
     """Returns the tables of Compose keys, one for each section."""
-    elsewhere = {field.key for fields in _SECTIONS.values() for field in fields}
+    sectioned_keys = {field.key for fields in _SECTIONS.values() for field in fields}
     sections = {
-        "Containers": tuple(field for field in SERVICE.fields if field.key not in elsewhere),
+        "Containers": tuple(field for field in SERVICE.fields if field.key not in sectioned_keys),
         **_SECTIONS,
     }
     tables = [(title, list(_rows(fields, ""))) for title, fields in sections.items()]
@@ -120,25 +120,27 @@ def _keys() -> list[str]:
 
 
 def _table(rows: list[tuple[str, str]]) -> list[str]:
-    return ["| key | description |", "| --- | --- |", *(f"| {keys} | {about} |" for keys, about in rows)]
+    return ["| key | description |", "| --- | --- |", *(f"| {keys} | {description} |" for keys, description in rows)]
 
 
-def _rows(fields: Iterable[Field], before: str) -> Iterator[tuple[str, str]]:
+def _rows(fields: Iterable[Field], prefix: str) -> Iterator[tuple[str, str]]:
     """Yields (keys, description) rows. Keys with the same description share a row."""
-    found: dict[str, list[str]] = {}
+    keys_by_description: dict[str, list[str]] = {}
     for field in fields:
         if field.about:
-            found.setdefault(field.about, []).extend(f"`{before}{key}`" for key in (field.key, *field.also))
-    same = found.pop(_SAME, [])
-    if same:
-        yield ", ".join(same), _SAME
-    for about, keys in found.items():
-        yield ", ".join(dict.fromkeys(keys)), about
+            keys_by_description.setdefault(field.about, []).extend(
+                f"`{prefix}{key}`" for key in (field.key, *field.also)
+            )
+    docker_keys = keys_by_description.pop(_AS_IN_DOCKER, [])
+    if docker_keys:
+        yield ", ".join(docker_keys), _AS_IN_DOCKER
+    for description, keys in keys_by_description.items():
+        yield ", ".join(dict.fromkeys(keys)), description
 
 
 def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
     """Returns the up-to-date text of each page that has generated parts."""
-    found: dict[Path, str] = {}
+    updated_pages: dict[Path, str] = {}
     texts = {path: path.read_text() for path in sorted(DOCS.rglob("*.md"))}
     for name, lines in generated.items():
         begin = _BEGIN.format(name, module)
@@ -148,20 +150,20 @@ def pages(generated: dict[str, list[str]], module: str) -> dict[Path, str]:
             raise SystemExit(f"no page in {DOCS.name}/ has a part between {begin!r} and {end!r}")
         before, _, rest = texts[path].partition(begin)
         after = rest.partition(end)[2]
-        found[path] = texts[path] = "\n".join([before + begin, "", *lines, "", end + after])
-    return found
+        updated_pages[path] = texts[path] = "\n".join([before + begin, "", *lines, "", end + after])
+    return updated_pages
 
 
-def write(fresh: dict[Path, str], module: str) -> int:
+def write(contents: dict[Path, str], module: str) -> int:
     """Writes the files that differ, or with --check names them. Returns the exit status of `module`."""
-    stale = [path for path, text in fresh.items() if not path.exists() or path.read_text() != text]
+    stale = [path for path, text in contents.items() if not path.exists() or path.read_text() != text]
     if "--check" in sys.argv[1:]:
         if stale:
             names = ", ".join(path.name for path in stale)
             sys.stderr.write(f"docs are not up to date: {names}; run: python -m {module}\n")
         return 1 if stale else 0
     for path in stale:
-        path.write_text(fresh[path])
+        path.write_text(contents[path])
     return 0
 
 

@@ -32,12 +32,12 @@ def registry_name(text: str) -> str:
 
 def parse_mirror(text: str) -> tuple[str, str]:
     """Splits a mirror's HOST[:PORT][/PATH] into its registry and repository prefix. Raises ValueError."""
-    plain = text.strip().removeprefix("https://").removeprefix("http://")
-    match = _MIRROR.fullmatch(plain)
+    location = text.strip().removeprefix("https://").removeprefix("http://")
+    match = _MIRROR.fullmatch(location)
     if match is None:
         raise ValueError(f"{text!r} is no mirror: write HOST[:PORT][/PATH]")
     host = match[1]
-    return host, plain[len(host) :].strip("/")
+    return host, location[len(host) :].strip("/")
 
 
 def admin_settings(registry: Registry) -> tuple[object, ...]:

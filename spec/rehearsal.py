@@ -1,4 +1,4 @@
-"""Holds the messages about restore rehearsals that the daemon and the command line share."""
+"""Holds the messages about rehearsals (practice clusters restored from a backup) that the daemon and CLI share."""
 
 END_COMMAND = "fairway cluster restore --end-rehearsal"
 HELD_BACK = "held back, since this cluster is a rehearsal"

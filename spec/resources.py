@@ -38,11 +38,11 @@ class Pids(Integer):
         raise ValueError("0 allows no process; use -1 for no limit")
 
 
-def _reservation_rule(reserved: str, limit: str, what: str) -> Any:
+def _reservation_rule(reserved_field: str, limit_field: str, resource_name: str) -> Any:
     def rule(context: Any, at: KeyPath) -> None:
         resources = context.spec.resources
-        if 0 < getattr(resources, limit) < getattr(resources, reserved):
-            at.refuse(f"reserves more {what} than the limit")
+        if 0 < getattr(resources, limit_field) < getattr(resources, reserved_field):
+            at.refuse(f"reserves more {resource_name} than the limit")
 
     return rule
 

@@ -50,7 +50,7 @@ def share_millionths(text: str) -> int:
     return max(1, int(value * MILLION / 100))
 
 
-class _Unset(Choice):
+class _OptionalChoice(Choice):
     """Reads an enum whose zero value means unset."""
 
     def check(self, value: Any, at: KeyPath) -> None:
@@ -73,7 +73,7 @@ def _update_table(actions: dict[str, Any]) -> Table:
         Field(
             "failure_action",
             "failure_action",
-            _Unset(actions),
+            _OptionalChoice(actions),
             "What to do when a new task fails; by default, wait until it works",
         ),
         Field("monitor", "monitor_ms", Duration(0, YEAR_MS), "How long failures of new tasks count after the update"),
@@ -86,7 +86,7 @@ def _update_table(actions: dict[str, Any]) -> Table:
         Field(
             "order",
             "order",
-            _Unset(ORDERS),
+            _OptionalChoice(ORDERS),
             "`start-first` (default) or `stop-first`; services with a volume always stop first",
         ),
     )
@@ -96,7 +96,7 @@ def _one_at_a_time(config: Any) -> None:
     config.parallelism = 1
 
 
-def _not_for_jobs(context: Any, at: KeyPath) -> None:
+def _check_not_a_job(context: Any, at: KeyPath) -> None:
     if context.spec.kind in JOBS:
         at.refuse("has no effect on a job, which runs again when it is changed")
 
@@ -122,22 +122,22 @@ METRIC = (
 _METRIC = Table(*METRIC)
 
 
-def _percentage(text: str) -> int:
+def _parse_percentage(text: str) -> int:
     value, sign, rest = text.strip().partition("%")
-    found = decimal(value)
-    if not sign or rest or found is None or found > 100:
+    percentage = decimal(value)
+    if not sign or rest or percentage is None or percentage > 100:
         raise ValueError(f'{text!r} is not a share of `of`; write it like "1%"')
-    return int(found * MILLION / 100)
+    return int(percentage * MILLION / 100)
 
 
-def _number(text: str) -> int:
-    found = decimal(text)
-    if found is None or found > _CHECK_MAX:
+def _parse_number(text: str) -> int:
+    number = decimal(text)
+    if number is None or number > _CHECK_MAX:
         raise ValueError(f"{text!r} is not a number from 0 to 10^12; a share needs `of`, the metric it is a share of")
-    return int(found * MILLION)
+    return int(number * MILLION)
 
 
-def _check(value: Any, rollout: Any, at: KeyPath) -> None:
+def _read_metric_check(value: Any, rollout: Any, at: KeyPath) -> None:
     """Reads a canary's metric check. `max` is a percentage of the metric `of` if that is given, or else a number."""
     check = rollout.check
     check.SetInParent()
@@ -151,18 +151,18 @@ def _check(value: Any, rollout: Any, at: KeyPath) -> None:
     _METRIC.read(metric, check.metric, at)
     try:
         if "max" in value:
-            check.max_millionths = (_percentage if "of" in value else _number)(text_of(value["max"]))
+            check.max_millionths = (_parse_percentage if "of" in value else _parse_number)(text_of(value["max"]))
     except ValueError as error:
         at["max"].refuse(str(error))
     if "of" in value:
         denominator = value["of"] if isinstance(value["of"], dict) else {"name": value["of"]}
         for key in denominator.keys() - {"name", "labels"}:
             at["of"][key].refuse("is not supported by Fairway")
-        shared = {key: setting for key, setting in metric.items() if key not in ("name", "labels")}
-        _METRIC.read({**shared, **denominator}, check.of, at["of"])
+        common_settings = {key: setting for key, setting in metric.items() if key not in ("name", "labels")}
+        _METRIC.read({**common_settings, **denominator}, check.of, at["of"])
 
 
-def _check_check(value: Any, at: KeyPath) -> None:
+def _validate_metric_check(value: Any, at: KeyPath) -> None:
     for metric, place in ((value.metric, at), (value.of if value.HasField("of") else None, at["of"])):
         if metric is None:
             continue
@@ -171,7 +171,7 @@ def _check_check(value: Any, at: KeyPath) -> None:
         _METRIC.check(metric, place)
 
 
-def _by_hand(value: Any, step: Any, at: KeyPath) -> None:
+def _read_wait(value: Any, step: Any, at: KeyPath) -> None:
     if text_of(value) != "by hand":
         step.wait_ms = Duration(1, YEAR_MS).parse(value)
 
@@ -187,7 +187,7 @@ _STEP = Table(
     Field(
         "wait",
         "wait_ms",
-        Custom(_by_hand, lambda value, at: Duration(0, YEAR_MS).check(value, at)),
+        Custom(_read_wait, lambda value, at: Duration(0, YEAR_MS).check(value, at)),
         "Time before the next step; `by hand` by default",
     ),
 )
@@ -219,7 +219,7 @@ _ROLLOUT = Table(
     Field(
         "check",
         "check",
-        Custom(_check, _check_check, schema=_CHECK_SCHEMA),
+        Custom(_read_metric_check, _validate_metric_check, schema=_CHECK_SCHEMA),
         "Metric that decides whether the canary continues",
     ),
 )
@@ -234,31 +234,31 @@ class _Rollout(Part):
 
     def check(self, value: Any, at: KeyPath) -> None:
         super().check(value, at)
-        canary = value.strategy == objects.RolloutSpec.STRATEGY_CANARY
-        if canary and not value.steps:
+        is_canary = value.strategy == objects.RolloutSpec.STRATEGY_CANARY
+        if is_canary and not value.steps:
             at.refuse("needs steps with strategy: canary")
         for key in ("steps", "check"):
-            if not canary and (value.steps if key == "steps" else value.HasField("check")):
+            if not is_canary and (value.steps if key == "steps" else value.HasField("check")):
                 at[key].refuse("only works with strategy: canary")
         if value.keep_ms and value.strategy != objects.RolloutSpec.STRATEGY_BLUE_GREEN:
             at["keep"].refuse("only works with strategy: blue-green")
 
 
 def _check_rollout(context: Any, at: KeyPath) -> None:
-    _not_for_jobs(context, at)
+    _check_not_a_job(context, at)
     spec = context.spec
     if spec.rollout.HasField("check") and not spec.networks:
         at["check"].refuse("needs a network: the new tasks are asked over it")
     if spec.rollout.strategy != objects.RolloutSpec.STRATEGY_BLUE_GREEN:
         return
     at = at["strategy"]
-    both = "is blue-green, which runs two tasks of each at once"
+    problem = "is blue-green, which runs two tasks of each at once"
     if any(mount.kind == objects.Mount.KIND_VOLUME and mount.source for mount in spec.container.mounts):
-        at.refuse(f"{both}, and a named volume does not allow that; use rolling")
+        at.refuse(f"{problem}, and a named volume does not allow that; use rolling")
     if any(port.published and port.mode == objects.PortSpec.MODE_HOST for port in spec.ports):
-        at.refuse(f"{both}, and a port of mode host does not allow that")
+        at.refuse(f"{problem}, and a port of mode host does not allow that")
     if spec.update.order == objects.UPDATE_ORDER_STOP_FIRST:
-        at.refuse(f"{both}, so deploy.update_config.order cannot be stop-first")
+        at.refuse(f"{problem}, so deploy.update_config.order cannot be stop-first")
     if spec.kind in GLOBAL_KINDS or spec.HasField("stateful"):
         at.refuse("is blue-green, which is for replicated services")
 
@@ -283,7 +283,7 @@ ROLLOUT = (
         "[How tasks are updated](rollouts.md)",
         label="how it is updated",
         restarts=False,
-        rule=_not_for_jobs,
+        rule=_check_not_a_job,
     ),
     Field(
         "deploy.rollback_config",
@@ -295,7 +295,7 @@ ROLLOUT = (
         "[How tasks are rolled back](rollouts.md)",
         label="how it is rolled back",
         restarts=False,
-        rule=_not_for_jobs,
+        rule=_check_not_a_job,
     ),
     Field(
         "x-fairway.rollout",

@@ -49,13 +49,13 @@ _METRIC = Table(
 
 class _Metric(Part):
     def check(self, value: Any, at: KeyPath) -> None:
-        absent = [
+        missing_keys = [
             key
-            for key, given in (("port", value.port), ("name", value.name), ("target", value.target_thousandths))
-            if not given
+            for key, setting in (("port", value.port), ("name", value.name), ("target", value.target_thousandths))
+            if not setting
         ]
-        if absent:
-            at.refuse(f"needs {' and '.join(absent)}")
+        if missing_keys:
+            at.refuse(f"needs {' and '.join(missing_keys)}")
         super().check(value, at)
 
 
@@ -125,15 +125,16 @@ def _format_autoscale(scale: Any) -> str:
     if scale.HasField("metric"):
         metric = scale.metric
         labels = ",".join(f"{name}={value}" for name, value in sorted(metric.labels.items()))
-        named = metric.name + (f"{{{labels}}}" if labels else "") + (" a second" if metric.per_second else "")
-        parts.append(f"{named} {_number(metric.target_thousandths / 1000)} (:{metric.port}{metric.path or '/metrics'})")
+        metric_text = metric.name + (f"{{{labels}}}" if labels else "") + (" a second" if metric.per_second else "")
+        target = _format_number(metric.target_thousandths / 1000)
+        parts.append(f"{metric_text} {target} (:{metric.port}{metric.path or '/metrics'})")
     windows = f"down after {formatting.duration_text(scale.stabilisation_ms or STABILISATION_MS_DEFAULT)}"
     if scale.up_stabilisation_ms:
         windows += f", up after {formatting.duration_text(scale.up_stabilisation_ms)}"
     return f"{scale.replicas_min} to {scale.replicas_max} by {', '.join(filter(None, parts))} ({windows})"
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     return str(int(value)) if math.isclose(value, int(value)) else f"{value:g}"
 
 
@@ -172,7 +173,7 @@ _BOUNDS = {
 }
 
 
-def _budget(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_budget(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads either `max_unavailable` or `min_available`, as a number of tasks or a percentage."""
     if not isinstance(value, dict) or len(value) != 1 or not value.keys() <= _BOUNDS.keys():
         at.refuse("needs either max_unavailable or min_available")
@@ -224,7 +225,7 @@ SCALING = (
         "x-fairway.disruption_budget",
         "disruption_budget",
         Custom(
-            _budget,
+            _read_budget,
             _check_budget,
             format_budget,
             {

@@ -14,7 +14,7 @@ from spec.kinds import Flag, Pairs, Schema, word_of
 from spec.service import SERVICE
 from spec.table import mapping_schema
 
-_LINES_DEEP = 5  # values nested deeper than this are printed on one line
+_MULTILINE_DEPTH = 5  # values nested deeper than this are printed on one line
 _TEXT: Schema = {"type": "string"}
 _TEXTS: Schema = {"anyOf": [_TEXT, {"type": "array", "items": _TEXT}]}
 _FILE: dict[str, Schema] = {
@@ -98,12 +98,12 @@ def _mapping_schema(value_schema: Schema) -> Schema:
 
 def text() -> str:
     """Returns the schema in its published format, with one line for each service key."""
-    return _lines(schema(), _LINES_DEEP, "") + "\n"
+    return _format_json(schema(), _MULTILINE_DEPTH, "") + "\n"
 
 
-def _lines(value: Any, deep: int, indent: str) -> str:
-    if not deep or not isinstance(value, dict) or not value:
+def _format_json(value: Any, depth: int, indent: str) -> str:
+    if not depth or not isinstance(value, dict) or not value:
         return json.dumps(value, sort_keys=True)
     inner = indent + " "
-    parts = [f"{inner}{json.dumps(key)}: {_lines(value[key], deep - 1, inner)}" for key in sorted(value)]
+    parts = [f"{inner}{json.dumps(key)}: {_format_json(value[key], depth - 1, inner)}" for key in sorted(value)]
     return "{\n" + ",\n".join(parts) + f"\n{indent}}}"

@@ -16,8 +16,10 @@ PLACEHOLDER = re.compile(r"\{([A-Za-z0-9][\w.-]*)\}")  # the name of a secret wi
 
 
 def variable_from(mount: objects.FileMount, content: bytes) -> str:
-    """Returns the variable's value. The secret loses the BOM and the final line break that editors add. Raises
-    ValueError, which never shows the content."""
+    """Returns the variable's value, given the secret's content.
+
+    Strips the BOM and the final line break that editors add. Raises ValueError, which never shows the content.
+    """
     try:
         text = content.decode("utf-8-sig").removesuffix("\n").removesuffix("\r")
     except UnicodeDecodeError:
@@ -31,7 +33,7 @@ def variable_from(mount: objects.FileMount, content: bytes) -> str:
     return text
 
 
-def _fill(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
+def _read_secret_environment(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
     for place, variable, text in pairs(value, at):
         if not variable or not text:
             place.refuse("needs the name of a variable and that of a secret")
@@ -65,6 +67,6 @@ def check_secret_variables(container: objects.ContainerSpec, service: KeyPath) -
 SECRET_VARIABLES = Field(
     "x-fairway.secret_environment",
     "",
-    Custom(_fill, schema=Pairs.schema),
+    Custom(_read_secret_environment, schema=Pairs.schema),
     "Variables, each with the [secret](secrets.md#secrets-as-variables) that has its value",
 )

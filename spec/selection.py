@@ -1,4 +1,4 @@
-"""Selects some services of an app, together with their dependencies. Pure."""
+"""Selects some services of an app, together with their dependencies."""
 
 from __future__ import annotations
 
@@ -12,28 +12,29 @@ from spec.app import needed_services
 
 def with_dependencies(specs: Mapping[str, ServiceSpec], names: Iterable[str]) -> set[str]:
     """Returns the named services and their transitive dependencies, limited to those in `specs`."""
-    needs = {name: {other for _, other in needed_services(spec)} for name, spec in specs.items()}
-    return reachable(names, needs) & set(specs)
+    dependencies = {name: {dependency for _, dependency in needed_services(spec)} for name, spec in specs.items()}
+    return reachable(names, dependencies) & set(specs)
 
 
 def reachable(starts: Iterable[str], edges: Mapping[str, set[str]]) -> set[str]:
     """Returns `starts` and all names that they lead to."""
-    waiting = list(found := set(starts))
-    while waiting:
-        fresh = edges.get(waiting.pop(), set()) - found
-        found |= fresh
-        waiting.extend(fresh)
-    return found
+    visited = set(starts)
+    stack = list(visited)
+    while stack:
+        new_names = edges.get(stack.pop(), set()) - visited
+        visited |= new_names
+        stack.extend(new_names)
+    return visited
 
 
 def part_of(app: AppSpec, names: Iterable[str]) -> AppSpec:
     """Returns a copy with only these services and their dependencies. Drops volumes that only other services mount."""
-    part = deepcopy(app)
+    subset = deepcopy(app)
     for name in app.services.keys() - with_dependencies(app.services, names):
-        del part.services[name]
-    for name in _mounted_volumes(app) - _mounted_volumes(part):
-        del part.volumes[name]
-    return part
+        del subset.services[name]
+    for name in _mounted_volumes(app) - _mounted_volumes(subset):
+        del subset.volumes[name]
+    return subset
 
 
 def _mounted_volumes(app: AppSpec) -> set[str]:

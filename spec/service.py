@@ -107,7 +107,7 @@ class ServiceContext:
     spec: objects.ServiceSpec
 
 
-_ONLY_WHERE_SET: tuple[Literal["placement", "precedence"], ...] = ("placement", "precedence")
+_CLEARED_IF_EMPTY: tuple[Literal["placement", "precedence"], ...] = ("placement", "precedence")
 
 
 def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
@@ -131,7 +131,7 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
     settle_zones(spec, "scale" in settings or "replicas" in deploy)
     _settle_quota(spec, settings, at)
     _settle_swap(spec, settings, at)
-    for name in _ONLY_WHERE_SET:
+    for name in _CLEARED_IF_EMPTY:
         if not getattr(spec, name).ListFields():  # the file only repeats the defaults
             spec.ClearField(name)
 
@@ -144,13 +144,15 @@ def check_service(context: ServiceContext, at: KeyPath) -> None:
         at.refuse("has no image")
 
 
-def _settle_kind(spec: objects.ServiceSpec, said: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_kind(
+    spec: objects.ServiceSpec, settings: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath
+) -> None:
     """Clears a global service's replica count. A count in a file is rejected; one in an API message is ignored."""
     if spec.kind not in GLOBAL_KINDS:
         return
     spec.replicas = 0
-    for given, place in ((said.get("scale"), at["scale"]), (deploy.get("replicas"), at["deploy"]["replicas"])):
-        if given is not None:
+    for count, place in ((settings.get("scale"), at["scale"]), (deploy.get("replicas"), at["deploy"]["replicas"])):
+        if count is not None:
             place.refuse("has no effect with a global mode, which runs one task on each host")
 
 
@@ -163,11 +165,11 @@ def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
             spec.ports.remove(port)
 
 
-def _settle_quota(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_quota(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: KeyPath) -> None:
     """Converts `cpu_quota`, the CPU time per period, to a CPU limit."""
-    if str(given.get("cpu_quota")) == "-1":  # no limit
+    if str(settings.get("cpu_quota")) == "-1":  # no limit
         return
-    if "cpu_quota" not in given:
+    if "cpu_quota" not in settings:
         if spec.container.shares.cpu_period_us and not spec.resources.cpu_limit_millis:
             at["cpu_period"].refuse("has no effect without a limit; add cpus or cpu_quota")
         return
@@ -175,7 +177,7 @@ def _settle_quota(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPa
         at["cpu_quota"].refuse("cannot be combined with cpus")
         return
     try:
-        quota_us = MICROSECONDS.parse(given["cpu_quota"])
+        quota_us = MICROSECONDS.parse(settings["cpu_quota"])
     except ValueError as error:
         at["cpu_quota"].refuse(str(error))
         return
@@ -183,12 +185,12 @@ def _settle_quota(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPa
     spec.resources.cpu_limit_millis = max(1, quota_us * 1000 // period_us)
 
 
-def _settle_swap(spec: objects.ServiceSpec, given: Mapping[str, Any], at: KeyPath) -> None:
+def _settle_swap(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: KeyPath) -> None:
     """Derives the swap limit from `memswap_limit`, which is memory plus swap, as in Docker. 0 means unset."""
     at = at["memswap_limit"]
     limit_bytes = spec.resources.memory_limit_bytes
     try:
-        text = text_of(given.get("memswap_limit")).strip()
+        text = text_of(settings.get("memswap_limit")).strip()
         total_bytes = -1 if text == "-1" else values.size_bytes(text or "0")
     except ValueError as error:
         at.refuse(str(error))

@@ -51,20 +51,20 @@ def settle_containers(app: Any, at: KeyPath) -> None:
                 at[name][key].refuse(f"names the container {container!r}, and no service here has that container_name")
 
 
-def _reader(shared: str, of_host: str, own: tuple[str, ...]) -> Custom:
+def _namespace_kind(sharing_field: str, host_field: str, private_modes: tuple[str, ...]) -> Custom:
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
         text = text_of(value)
         if owner := owner_of(text):
-            setattr(spec.container.sharing, shared, owner)
+            setattr(spec.container.sharing, sharing_field, owner)
         elif text == "host":
-            setattr(spec.container, of_host, True)
-        elif text not in own:
+            setattr(spec.container, host_field, True)
+        elif text not in private_modes:
             at.refuse(f'{text!r} is not host, private or "service:NAME"')
 
     return Custom(fill, schema={"type": "string"})
 
 
-def _network_mode(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_network_mode(value: Any, spec: Any, at: KeyPath) -> None:
     mode = text_of(value)
     if mode in BRIDGE_MODES:
         return  # spec/app.py gives it a network
@@ -81,8 +81,8 @@ def _network_mode(value: Any, spec: Any, at: KeyPath) -> None:
 def _owners(spec: Any) -> dict[str, str]:
     """Maps each of `pid`, `ipc` and `network_mode` that names a service to that service."""
     container = spec.container
-    found = {"pid": container.sharing.processes, "ipc": container.sharing.ipc, "network_mode": container.network_of}
-    return {key: owner for key, owner in found.items() if owner}
+    owners = {"pid": container.sharing.processes, "ipc": container.sharing.ipc, "network_mode": container.network_of}
+    return {key: owner for key, owner in owners.items() if owner}
 
 
 def owner_of_tasks(spec: Any) -> tuple[str, str]:
@@ -111,7 +111,7 @@ def _check(context: Any, at: KeyPath) -> None:
     elif owner not in app.services:
         at.refuse(f"names the service {owner!r}, which the file does not define")
     else:
-        _check_beside(spec, app.services[owner], owner, at)
+        _check_owner(spec, app.services[owner], owner, at)
     if spec.HasField("stateful"):
         at.refuse(f"cannot be set for a stateful service: its tasks run where those of {owner} are")
     if spec.container.isolation.runtime.startswith(SHIM_PREFIX):
@@ -132,18 +132,18 @@ def _check_network(spec: Any, owner: str, at: KeyPath) -> None:
         at.refuse(f"shares the network of {owner}: publish the ports there")
 
 
-def _check_beside(spec: Any, other: objects.ServiceSpec, name: str, at: KeyPath) -> None:
-    if further := owner_of_tasks(other)[1]:
-        at.refuse(f"names {name!r}, which shares with {further!r}: name that one")
-    if spec.kind in JOBS or other.kind in JOBS:
+def _check_owner(spec: Any, owner_spec: objects.ServiceSpec, name: str, at: KeyPath) -> None:
+    if next_owner := owner_of_tasks(owner_spec)[1]:
+        at.refuse(f"names {name!r}, which shares with {next_owner!r}: name that one")
+    if spec.kind in JOBS or owner_spec.kind in JOBS:
         at.refuse("is not for jobs")
-    elif spec.kind != other.kind:
+    elif spec.kind != owner_spec.kind:
         at.refuse(f"names {name!r}: one of the two has a task on each host, and the other has not")
-    if spec.container.isolation != other.container.isolation:
+    if spec.container.isolation != owner_spec.container.isolation:
         at.refuse(f"names {name!r}, which has another runtime or userns_mode")
-    if spec.precedence.priority > other.precedence.priority:
+    if spec.precedence.priority > owner_spec.precedence.priority:
         at.refuse(f"names {name!r}, which has a lower priority")
-    if spec.precedence.group and spec.precedence.group == other.precedence.group:
+    if spec.precedence.group and spec.precedence.group == owner_spec.precedence.group:
         at.refuse(f"names {name!r}, which starts first, and the group {spec.precedence.group} starts at once")
 
 
@@ -166,19 +166,19 @@ SHARING = (
     Field(
         "pid",
         "",
-        _reader("processes", "host_processes", ("", "private")),
+        _namespace_kind("processes", "host_processes", ("", "private")),
         "`service:NAME` for a [sidecar](hooks-and-sidecars.md#sidecars). `host` needs a [permission](permissions.md)",
     ),
     Field(
         "ipc",
         "",
-        _reader("ipc", "host_ipc", ("", "private", "shareable")),
+        _namespace_kind("ipc", "host_ipc", ("", "private", "shareable")),
         "`service:NAME` for a [sidecar](hooks-and-sidecars.md#sidecars). `host` needs a [permission](permissions.md)",
     ),
     Field(
         "network_mode",
         "",
-        Custom(_network_mode, schema=_TEXT),
+        Custom(_read_network_mode, schema=_TEXT),
         "`bridge`: as in Docker, but on the app's [default network](compose.md#dockers-own-networks). `none`, or "
         "`service:NAME` for a [sidecar](hooks-and-sidecars.md#sidecars). `host` needs "
         "a [permission](permissions.md); the service then has no virtual IP, published ports or DNS name",

@@ -49,27 +49,27 @@ def _check_addresses(value: Any, at: KeyPath) -> None:
                 place.refuse(f"{text} cannot be the address of a container")
 
 
-def _check_taken(context: Any, at: KeyPath) -> None:
-    fixed = context.spec.fixed_addresses
+def _check_address_conflicts(context: Any, at: KeyPath) -> None:
+    fixed_addresses = context.spec.fixed_addresses
     if (count := tasks_max(context.spec)) > 1:
         at.refuse(f"needs a service with one task, but this one has {count}; leave the address out")
-    for network in sorted(fixed):
+    for network in sorted(fixed_addresses):
         if network not in context.spec.networks:
             at[network].refuse("has an address in a network that the service does not use")
         for name, other in _earlier_services(context):
-            taken = other.fixed_addresses[network].values if network in other.fixed_addresses else ()
-            for address in sorted({*fixed[network].values} & {*taken}):
+            other_addresses = other.fixed_addresses[network].values if network in other.fixed_addresses else ()
+            for address in sorted({*fixed_addresses[network].values} & {*other_addresses}):
                 at[network].refuse(f"has the address {address}, as services.{name} does")
 
 
-def _links(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_links(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads links of the form SERVICE or SERVICE:NAME."""
     for _, link in elements(value, at):
         service, _, name = text_of(link).partition(":")
         spec.links.add(service=service, name=name or service)
 
 
-def _external_links(value: Any, spec: Any, at: KeyPath) -> None:
+def _read_external_links(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads external links of the form CONTAINER or CONTAINER:NAME."""
     for _, link in elements(value, at):
         container, _, name = text_of(link).partition(":")
@@ -85,7 +85,7 @@ def _check_links(value: Any, at: KeyPath) -> None:
             at[index].refuse(f"{link.name!r} is not a name for DNS")
 
 
-def _check_linked(context: Any, at: KeyPath) -> None:
+def _check_link_targets(context: Any, at: KeyPath) -> None:
     for index, link in enumerate(context.spec.links):
         if link.external:
             continue
@@ -114,20 +114,20 @@ SINGLE_TASK = (
         Custom(lambda value, spec, at: None, _check_addresses),
         label="fixed addresses",
         restarts=False,
-        rule=_check_taken,
+        rule=_check_address_conflicts,
     ),
     Field(
         "links",
         "links",
-        _Links(_links, _check_links, schema={"type": "array", "items": {"type": "string"}}),
+        _Links(_read_links, _check_links, schema={"type": "array", "items": {"type": "string"}}),
         "Additional names of other services, for this service only",
         label="link",
-        rule=_check_linked,
+        rule=_check_link_targets,
     ),
     Field(
         "external_links",
         "",
-        Custom(_external_links, schema={"type": "array", "items": {"type": "string"}}),
+        Custom(_read_external_links, schema={"type": "array", "items": {"type": "string"}}),
         "Additional names of services in other apps (`container_name` or `APP-SERVICE-1`) on a shared network",
     ),
 )

@@ -64,72 +64,72 @@ class Table:
         self._targets: dict[str, Any] = {}
         self._readers: list[Field] = []  # if several rows share a key, only the first reads it
         for field in fields:
-            if _place(self._keys, field.path, field):
+            if _insert(self._keys, field.path, field):
                 self._readers.append(field)
             for key in field.also:
-                _place(self._keys, key.split("."), field)
+                _insert(self._keys, key.split("."), field)
             if field.target:
-                _place(self._targets, field.target.split("."), field)
+                _insert(self._targets, field.target.split("."), field)
 
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
         """Reads `value` from the file into `message`, in table order. Rejects unknown keys."""
         self._refuse_unknown(self._keys, value, at, "")
         for field in self._readers:
             keys = (field.key, *field.also)
-            given = [(key, setting) for key in keys if (setting := _value_at(value, key.split("."))) is not None]
-            if given:
-                self._fill(field, given, message, at)
+            settings = [(key, setting) for key in keys if (setting := _value_at(value, key.split("."))) is not None]
+            if settings:
+                self._fill(field, settings, message, at)
 
-    def _fill(self, field: Field, given: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
+    def _fill(self, field: Field, settings: Sequence[tuple[str, Any]], message: Any, at: KeyPath) -> None:
         """Reads one field. If it is given under several aliases, their values must agree."""
         *path, name = field.target.split(".")
         for part in path:
             message = getattr(message, part)
         first_key = ""
         previous = None
-        for key, value in given:
-            place = at.below(key.split("."))
+        for key, value in settings:
+            key_at = at.below(key.split("."))
             try:
-                field.kind.fill(value, message, name, place)
+                field.kind.fill(value, message, name, key_at)
             except ValueError as error:
-                place.refuse(str(error))
-            current = value_of(message, name) if len(given) > 1 else None
+                key_at.refuse(str(error))
+            current = value_of(message, name) if len(settings) > 1 else None
             if first_key and current != previous:
-                place.refuse(f"differs from {first_key}; remove one of them")
+                key_at.refuse(f"differs from {first_key}; remove one of them")
             first_key = first_key or key
             previous = current
 
-    def _refuse_unknown(self, known: Mapping[str, Any], value: Any, at: KeyPath, before: str) -> None:
-        for key, below in entries(value, at).items():
-            found = known.get(key)
-            if isinstance(found, dict):
-                self._refuse_unknown(found, below, at[key], f"{before}{key}.")
-            elif found is not None and found.needs_value and below in (None, ""):
+    def _refuse_unknown(self, tree: Mapping[str, Any], value: Any, at: KeyPath, prefix: str) -> None:
+        for key, child in entries(value, at).items():
+            node = tree.get(key)
+            if isinstance(node, dict):
+                self._refuse_unknown(node, child, at[key], f"{prefix}{key}.")
+            elif node is not None and node.needs_value and child in (None, ""):
                 at[key].refuse(NO_VALUE)
-            elif found is None and (why := self._why_unknown(before + key, key, known)):
-                at[key].refuse(why)
-                if before + key not in self.hints:
+            elif node is None and (problem := self._why_unknown(prefix + key, key, tree)):
+                at[key].refuse(problem)
+                if prefix + key not in self.hints:
                     at.findings.unknown_keys.add(at[key].path)
 
-    def _why_unknown(self, path: str, key: str, known: Mapping[str, Any]) -> str:
+    def _why_unknown(self, path: str, key: str, known_keys: Mapping[str, Any]) -> str:
         if path in self.hints:
             return f"is not supported by Fairway ({self.hints[path]})"
-        return why_unknown(key, known)
+        return why_unknown(key, known_keys)
 
     def check(self, message: Any, at: KeyPath, context: Any = None) -> None:
-        """Validates the fields that are set. Their rules receive `whole`, which defaults to the message."""
+        """Validates the fields that are set. Their rules receive `context`, which defaults to the message."""
         self._check(self._targets, message, at, message if context is None else context)
 
-    def _check(self, known: Mapping[str, Any], message: Any, at: KeyPath, context: Any) -> None:
+    def _check(self, tree: Mapping[str, Any], message: Any, at: KeyPath, context: Any) -> None:
         for descriptor, value in message.ListFields():  # skips unset fields, which are the majority
-            found = known.get(descriptor.name)
-            if isinstance(found, dict):
-                self._check(found, value, at, context)
-            elif found is not None:
-                place = at.below(found.path)
-                found.kind.check(value, place)
-                if found.rule is not None:
-                    found.rule(context, place)
+            node = tree.get(descriptor.name)
+            if isinstance(node, dict):
+                self._check(node, value, at, context)
+            elif node is not None:
+                place = at.below(node.path)
+                node.kind.check(value, place)
+                if node.rule is not None:
+                    node.rule(context, place)
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
         """Describes the changes that replace tasks, or the other changes if `restarts` is false."""
@@ -155,13 +155,13 @@ class Table:
         """Returns the JSON schema (draft 7) of the table's mapping in the file."""
         return _schema(self._keys)
 
-    def rows(self, before: str = "") -> Iterator[tuple[str, Field]]:
+    def rows(self, prefix: str = "") -> Iterator[tuple[str, Field]]:
         """Yields every field with its full key, including the fields of nested tables."""
         for field in self.fields:
-            yield before + field.key, field
+            yield prefix + field.key, field
             inner = getattr(field.kind, "table", None)
             if isinstance(inner, Table):
-                yield from inner.rows(f"{before}{field.key}{getattr(field.kind, 'between', '.')}")
+                yield from inner.rows(f"{prefix}{field.key}{getattr(field.kind, 'between', '.')}")
 
 
 class Part(Kind):
@@ -243,14 +243,14 @@ class Parts(Part):
         return set_changes(label, old, new, self._shown) or [f"{label} changed"]
 
 
-def why_unknown(key: str, known: Iterable[str]) -> str:
+def why_unknown(key: str, known_keys: Iterable[str]) -> str:
     """Returns the error message for an unknown key, or "" for an x- key that is meant for another tool."""
     if key == EXTENSION:
         return "has no effect here: it belongs to the file, a service, a network, a volume or a secret"
     if key.startswith("x-"):
         return f"is not known; did you mean {EXTENSION}?" if difflib.get_close_matches(key, [EXTENSION], 1, 0.8) else ""
-    near = difflib.get_close_matches(key, known, n=1, cutoff=0.75)
-    return f"is not known; did you mean {near[0]}?" if near else "is not supported by Fairway"
+    close_matches = difflib.get_close_matches(key, known_keys, n=1, cutoff=0.75)
+    return f"is not known; did you mean {close_matches[0]}?" if close_matches else "is not supported by Fairway"
 
 
 def value_of(message: Any, name: str) -> Any:
@@ -260,26 +260,26 @@ def value_of(message: Any, name: str) -> Any:
     return getattr(message, name) or None
 
 
-def _place(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
+def _insert(tree: dict[str, Any], path: Sequence[str], field: Field) -> bool:
     """Inserts the field into the tree at `path`. Returns False if another field is already there."""
-    *before, last = path
-    for part in before:
+    *parents, last = path
+    for part in parents:
         tree = tree.setdefault(part, {})
     return tree.setdefault(last, field) is field
 
 
-def _differences(known: Mapping[str, Any], left: Any, right: Any) -> Iterator[tuple[Field, Any, Any]]:
+def _differences(tree: Mapping[str, Any], left: Any, right: Any) -> Iterator[tuple[Field, Any, Any]]:
     """Yields (field, old, new) for each difference, in table order. Skips unset fields, which are the majority."""
     old = {descriptor.name: value for descriptor, value in left.ListFields()}
     new = {descriptor.name: value for descriptor, value in right.ListFields()}
-    for name in filter((old | new).__contains__, known):
+    for name in filter((old | new).__contains__, tree):
         if old.get(name) == new.get(name):
             continue
-        found = known[name]
-        if isinstance(found, dict):
-            yield from _differences(found, getattr(left, name), getattr(right, name))
+        node = tree[name]
+        if isinstance(node, dict):
+            yield from _differences(node, getattr(left, name), getattr(right, name))
         else:
-            yield found, old.get(name), new.get(name)
+            yield node, old.get(name), new.get(name)
 
 
 def _value_at(value: Any, path: Sequence[str]) -> Any:
@@ -289,14 +289,14 @@ def _value_at(value: Any, path: Sequence[str]) -> Any:
     return value
 
 
-def _schema(known: Mapping[str, Any]) -> Schema:
+def _schema(tree: Mapping[str, Any]) -> Schema:
     properties = {}
-    for key, found in sorted(known.items()):
-        if isinstance(found, dict):
-            properties[key] = _schema(found)
+    for key, node in sorted(tree.items()):
+        if isinstance(node, dict):
+            properties[key] = _schema(node)
         else:
-            about = {"description": found.about} if found.about else {}
-            properties[key] = {**found.kind.schema, **about}
+            description = {"description": node.about} if node.about else {}
+            properties[key] = {**node.kind.schema, **description}
     return mapping_schema(properties)
 
 

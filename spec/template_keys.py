@@ -1,4 +1,4 @@
-"""Expands Swarm templates in `hostname`, `environment` and the `name` of a volume. Pure.
+"""Expands Swarm templates in `hostname`, `environment` and the `name` of a volume.
 
 Hosts expand the first two when they create a container, so the stored spec keeps the text as written. A volume name
 that differs from task to task makes a replicated service stateful.
@@ -18,7 +18,7 @@ from spec.placement import GLOBAL_KINDS
 from spec.problems import KeyPath
 from spec.templates import LABELS, Budget, Subject, TemplateError, fill, placeholders_in
 
-HOSTNAME_WORK_CHARACTERS_MAX = 4096  # the leader fills in the host name of every task
+HOSTNAME_WORK_CHARACTERS_MAX = 4096  # limited because the leader expands the host name of every task
 _HOSTNAME = re.compile(
     r"(?=.{1,63}$)[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*"
 )
@@ -67,7 +67,7 @@ def filled_hostname(text: str, subject: Subject) -> str:
     return name
 
 
-def _sample(app: control.AppSpec, name: str) -> Subject:
+def _sample_subject(app: control.AppSpec, name: str) -> Subject:
     spec = app.services[name]
     labels = app.service_labels[name].values if name in app.service_labels else {}
     slot = Subject.node_id if spec.kind in GLOBAL_KINDS else "1"
@@ -77,7 +77,7 @@ def _sample(app: control.AppSpec, name: str) -> Subject:
 def check_hostname(context: Any, at: KeyPath) -> None:
     text = context.spec.container.hostname
     try:
-        filled_hostname(text, _sample(context.app, context.name))
+        filled_hostname(text, _sample_subject(context.app, context.name))
     except TemplateError as error:
         at.refuse(f"the template {text!r} gives no host name: {error}" if "{{" in text else str(error))
 
@@ -86,7 +86,7 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
     """Resolves volume names in place, and warns of templates that are not expanded. `at` is the file's root."""
     for name, spec in app.services.items():
         place = at["services"][name]
-        subject = _sample(app, name)
+        subject = _sample_subject(app, name)
         budget = Budget()
         for variable, text in sorted(spec.container.environment.items()):
             try:
@@ -97,7 +97,7 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
         paths = (path for mount in spec.container.mounts for path in (mount.source, mount.target))
         if any(map(placeholders_in, paths)):
             place["volumes"].warn("Swarm templates are not filled in for paths; use one in the name of a volume")
-    separate: set[str] = set()
+    per_task_volumes: set[str] = set()
     for key in sorted(app.volumes):
         volume = app.volumes[key]
         place = at["volumes"][key]
@@ -105,70 +105,70 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
             place["driver_opts"].warn("Swarm templates are not filled in here: all tasks mount the path as written")
         if "{{" in volume.shared_name:
             try:
-                separate.update(_settle_volume(app, key, place["name"]))
+                per_task_volumes.update(_settle_volume(app, key, place["name"]))
             except TemplateError as error:
                 place["name"].refuse(f"cannot be filled in as a Swarm template: {error}")
     for name in app.services:
-        if _volumes_of(app, name) & separate:
-            _separate_volumes(app, name, separate, at["services"][name]["volumes"])
+        if _volumes_of(app, name) & per_task_volumes:
+            _separate_volumes(app, name, per_task_volumes, at["services"][name]["volumes"])
 
 
 def _volumes_of(app: control.AppSpec, service: str) -> set[str]:
     """Returns the service's named volumes that Fairway manages itself."""
     mounts = app.services[service].container.mounts
-    named = {mount.source for mount in mounts if mount.kind == objects.Mount.KIND_VOLUME}
-    return {key for key in named if key in app.volumes and not app.volumes[key].driver_options}
+    sources = {mount.source for mount in mounts if mount.kind == objects.Mount.KIND_VOLUME}
+    return {key for key in sources if key in app.volumes and not app.volumes[key].driver_options}
 
 
 def _settle_volume(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
     """Resolves a templated volume name, and returns the keys of the per-task volumes. Raises TemplateError."""
     volume = app.volumes[key]
     text = volume.shared_name
-    used = placeholders_in(volume.shared_name)
+    placeholders = placeholders_in(volume.shared_name)
     users = [name for name in sorted(app.services) if key in _volumes_of(app, name)]
-    names = {name: fill(text, _sample(app, name)) for name in users}
-    if not used:
+    names = {name: fill(text, _sample_subject(app, name)) for name in users}
+    if not placeholders:
         return []  # refused later, as a name with braces
     volume.ClearField("shared_name")
-    varies = bool(used & {".Task.Slot", *_BY_TASK, *_BY_NODE})
-    if volume.external and (varies or used - {".Service.Name", LABELS}):
+    varies_by_task = bool(placeholders & {".Task.Slot", *_BY_TASK, *_BY_NODE})
+    if volume.external and (varies_by_task or placeholders - {".Service.Name", LABELS}):
         raise TemplateError("an external volume is the same for all tasks; remove `external` to get one for each task")
-    if not used & _BY_SERVICE and len(set(names.values())) > 1:
+    if not placeholders & _BY_SERVICE and len(set(names.values())) > 1:
         raise TemplateError(f"it differs between {' and '.join(users)}; give each of them a volume of its own")
-    if used & _BY_TASK:
+    if placeholders & _BY_TASK:
         at.warn("each task has a volume of its own, which the task that replaces it keeps; Swarm starts with a new one")
-    elif used & _BY_NODE and any(app.services[name].kind not in GLOBAL_KINDS for name in users):
+    elif placeholders & _BY_NODE and any(app.services[name].kind not in GLOBAL_KINDS for name in users):
         at.warn("each task has a volume of its own and stays on its host; Swarm shares one between a host's tasks")
-    keys = {name: _own_copy(app, key, name) if used & _BY_SERVICE else key for name in users}
+    keys = {name: _copy_for_service(app, key, name) if placeholders & _BY_SERVICE else key for name in users}
     if users and key not in keys.values():
         del app.volumes[key]
-    if used <= {".Service.Name", LABELS}:
-        for name, own in keys.items():
-            app.volumes[own].shared_name = names[name]
-    return list(keys.values()) if varies else []
+    if placeholders <= {".Service.Name", LABELS}:
+        for name, volume_key in keys.items():
+            app.volumes[volume_key].shared_name = names[name]
+    return list(keys.values()) if varies_by_task else []
 
 
-def _own_copy(app: control.AppSpec, key: str, service: str) -> str:
+def _copy_for_service(app: control.AppSpec, key: str, service: str) -> str:
     """Replaces the volume `key` with a copy for this service, regardless of other services. Returns the new key."""
-    own = f"{key}-{service}"
-    if own in app.volumes:
-        raise TemplateError(f"the volume of {service} is called {own}, and the file has another one of that name")
-    app.volumes[own].CopyFrom(app.volumes[key])
+    copy_key = f"{key}-{service}"
+    if copy_key in app.volumes:
+        raise TemplateError(f"the volume of {service} is called {copy_key}, and the file has another one of that name")
+    app.volumes[copy_key].CopyFrom(app.volumes[key])
     for mount in app.services[service].container.mounts:
         if mount.kind == objects.Mount.KIND_VOLUME and mount.source == key:
-            mount.source = own
-    return own
+            mount.source = copy_key
+    return copy_key
 
 
-def _separate_volumes(app: control.AppSpec, name: str, separate: set[str], at: KeyPath) -> None:
+def _separate_volumes(app: control.AppSpec, name: str, per_task_volumes: set[str], at: KeyPath) -> None:
     spec = app.services[name]
     if spec.kind in GLOBAL_KINDS or spec.HasField("stateful"):
         return  # all of its volumes are separate anyway
     if spec.kind != objects.SERVICE_KIND_REPLICATED:
         at.refuse("the tasks of a job cannot have a volume each; remove the template from the volume's name")
-    elif common := sorted(_volumes_of(app, name) - separate):
+    elif shared := sorted(_volumes_of(app, name) - per_task_volumes):
         at.refuse(
-            f"has a volume for each task, so its tasks cannot share {', '.join(common)}; put {{{{.Task.Slot}}}} into "
+            f"has a volume for each task, so its tasks cannot share {', '.join(shared)}; put {{{{.Task.Slot}}}} into "
             "the name of each, or use a network volume for what they share"
         )
     else:

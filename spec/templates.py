@@ -1,4 +1,4 @@
-"""Recognises and expands Swarm templates, such as `{{.Task.Slot}}`. Pure.
+"""Recognises and expands Swarm templates, such as `{{.Task.Slot}}`.
 
 The language is a subset of Go's text/template: placeholders, literals, pipes, `if`, comments and the functions below.
 Compose files also hold templates for other programs, so a string is expanded only if it names one of Swarm's
@@ -73,7 +73,7 @@ class Subject:
 
     app: str
     service: str
-    labels: Mapping[str, str]  # of the service
+    labels: Mapping[str, str]  # the service's labels
     image: str = ""
     service_id: str = "0" * 26
     task_id: str = "0" * 26
@@ -99,15 +99,15 @@ def fill(text: str, subject: Subject, budget: Budget | None = None) -> str:
         if _ESCAPE.search(text):
             raise TemplateError("it has no placeholder, so its braces need no escaping")
         return text
-    return _evaluated(_Parser(text, budget), subject.values)
+    return _evaluate(_Parser(text, budget), subject.values)
 
 
 def render(text: str, values: Values, escape: Callable[[str], str]) -> str:
     """Expands a template with custom placeholders, escaping the result of each expression. Raises TemplateError."""
-    return _evaluated(_Parser(text, Budget(), tuple(values), escape), values)
+    return _evaluate(_Parser(text, Budget(), tuple(values), escape), values)
 
 
-def _evaluated(parser: _Parser, values: Values) -> str:
+def _evaluate(parser: _Parser, values: Values) -> str:
     try:
         return str(parser.parse()(values))
     except (TypeError, AttributeError) as error:
@@ -144,10 +144,14 @@ class _Parser:
     """Compiles a template into a function of the placeholder values. Raises TemplateError."""
 
     def __init__(
-        self, text: str, budget: Budget, known: Collection[str] = PLACEHOLDERS, escape: Callable[[str], str] = str
+        self,
+        text: str,
+        budget: Budget,
+        placeholders: Collection[str] = PLACEHOLDERS,
+        escape: Callable[[str], str] = str,
     ) -> None:
         self._budget = budget
-        self._known = known
+        self._placeholders = placeholders
         self._escape = escape
         self.tokens: list[str] = []  # all tokens read so far
         self._pieces = self._split(text)
@@ -195,18 +199,18 @@ class _Parser:
                 ending = piece
                 break
             elif piece[:1] == ["if"]:
-                parts.append(self._choice(piece[1:], level + 1))
+                parts.append(self._conditional(piece[1:], level + 1))
             else:
-                text = _call(_text, [_pipeline(piece, level, self._known, self._budget)], self._budget)
+                text = _call(_text, [_pipeline(piece, level, self._placeholders, self._budget)], self._budget)
                 parts.append(_call(self._escape, [text], self._budget))
-        return lambda values: _joined(_text(part(values)) for part in parts), ending
+        return lambda values: _join(_text(part(values)) for part in parts), ending
 
-    def _choice(self, tokens: list[str], level: int) -> _Expression:
-        condition = _pipeline(tokens, level, self._known, self._budget)
-        (then, ending) = self._block(level)
+    def _conditional(self, tokens: list[str], level: int) -> _Expression:
+        condition = _pipeline(tokens, level, self._placeholders, self._budget)
+        then, ending = self._block(level)
         otherwise = _constant("")
         if ending[:2] == ["else", "if"]:
-            otherwise = self._choice(ending[2:], level + 1)
+            otherwise = self._conditional(ending[2:], level + 1)
             ending = ["end"]
         elif ending == ["else"]:
             otherwise, ending = self._block(level)
@@ -215,9 +219,9 @@ class _Parser:
         return lambda values: (then if condition(values) else otherwise)(values)
 
 
-def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Budget) -> _Expression:
+def _pipeline(tokens: list[str], level: int, placeholders: Collection[str], budget: Budget) -> _Expression:
     """Compiles a pipeline, in which `a | f b` means `f b (a)`."""
-    found: list[_Expression] = []
+    piped: list[_Expression] = []
     stages: list[list[list[str]]] = [[]]  # each is a list of operands, each of which is a list of tokens
     depth = 0
     for lexeme in tokens:
@@ -235,23 +239,23 @@ def _pipeline(tokens: list[str], level: int, known: Collection[str], budget: Bud
         raise TemplateError("an expression is incomplete")
     for first, *others in stages:
         if first[0] in _FUNCTIONS:
-            arguments = [*(_operand(argument, level, known, budget) for argument in others), *found]
-            found = [_call(_FUNCTIONS[first[0]], arguments, budget)]
+            arguments = [*(_operand(argument, level, placeholders, budget) for argument in others), *piped]
+            piped = [_call(_FUNCTIONS[first[0]], arguments, budget)]
             continue
-        operand = _operand(first, level, known, budget)
-        if others or found:
+        operand = _operand(first, level, placeholders, budget)
+        if others or piped:
             raise TemplateError("only functions take arguments")
-        found = [operand]
-    return found[0]
+        piped = [operand]
+    return piped[0]
 
 
-def _operand(tokens: list[str], level: int, known: Collection[str], budget: Budget) -> _Expression:
+def _operand(tokens: list[str], level: int, placeholders: Collection[str], budget: Budget) -> _Expression:
     lexeme = tokens[0]
     if lexeme == "(":
-        return _pipeline(tokens[1:-1], level, known, budget)
-    if lexeme in known:
+        return _pipeline(tokens[1:-1], level, placeholders, budget)
+    if lexeme in placeholders:
         return operator.itemgetter(lexeme)
-    if LABELS in known and lexeme.startswith(f"{LABELS}."):
+    if LABELS in placeholders and lexeme.startswith(f"{LABELS}."):
         return lambda values: _label(values[LABELS], lexeme.removeprefix(f"{LABELS}."))
     if lexeme.startswith("`"):
         return _constant(lexeme[1:-1])
@@ -260,7 +264,7 @@ def _operand(tokens: list[str], level: int, known: Collection[str], budget: Budg
             return _constant(json.loads(lexeme))
         except ValueError as error:
             raise TemplateError("a literal has a form that Fairway does not know") from error
-    placeholder = "a placeholder of Swarm" if known is PLACEHOLDERS else f"one of {', '.join(known)}"
+    placeholder = "a placeholder of Swarm" if placeholders is PLACEHOLDERS else f"one of {', '.join(placeholders)}"
     raise TemplateError(f"{lexeme[:60]} is not {placeholder if lexeme[0] == '.' else 'a function that Fairway knows'}")
 
 
@@ -289,36 +293,36 @@ def _text(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _joined(texts: Iterable[str], between: str = "") -> str:
-    kept = []
+def _join(texts: Iterable[str], separator: str = "") -> str:
+    pieces = []
     length = 0
     for text in texts:
-        length += len(text) + len(between)
+        length += len(text) + len(separator)
         if length > CHARACTERS_MAX:
             raise TemplateError(f"the result is longer than {CHARACTERS_MAX >> 10} KiB")
-        kept.append(text)
-    return between.join(kept)
+        pieces.append(text)
+    return separator.join(pieces)
 
 
-def _printf(form: str, *arguments: object) -> str:
-    waiting = list(reversed(arguments))
+def _printf(format_string: str, *arguments: object) -> str:
+    remaining_arguments = list(reversed(arguments))
 
     def pieces() -> Iterator[str]:
         position = 0
-        for verb in _VERB.finditer(form):
+        for verb in _VERB.finditer(format_string):
             flag, width, precision, letter, percent = verb.groups()
-            yield form[position : verb.start()]
+            yield format_string[position : verb.start()]
             position = verb.end()
             if percent:
                 yield "%"
-            elif not letter or not waiting:
+            elif not letter or not remaining_arguments:
                 raise TemplateError("printf takes %s, %d and %v, and one argument for each")
             else:
-                text = _text(waiting.pop())[: int(precision) if precision else None]
+                text = _text(remaining_arguments.pop())[: int(precision) if precision else None]
                 yield text.ljust(int(width or 0)) if flag == "-" else text.rjust(int(width or 0), flag or " ")
-        yield form[position:]
+        yield format_string[position:]
 
-    return _joined(pieces())
+    return _join(pieces())
 
 
 def _slice(text: str, start: int = 0, end: int | None = None) -> str:
@@ -329,12 +333,12 @@ _FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "and": lambda first, *more: next((value for value in (first, *more) if not value), (first, *more)[-1]),
     "or": lambda first, *more: next((value for value in (first, *more) if value), (first, *more)[-1]),
     "not": operator.not_,
-    "eq": lambda one, other, *more: _text(one) in map(_text, (other, *more)),
-    "ne": lambda one, other: _text(one) != _text(other),
+    "eq": lambda first, other, *more: _text(first) in map(_text, (other, *more)),
+    "ne": lambda first, other: _text(first) != _text(other),
     "index": lambda labels, name: labels.get(name, ""),
-    "join": lambda between, *texts: _joined(texts, between),
+    "join": lambda between, *texts: _join(texts, between),
     "len": len,
-    "print": lambda *values: _joined(map(_text, values)),
+    "print": lambda *values: _join(map(_text, values)),
     "printf": _printf,
     "slice": _slice,
 }

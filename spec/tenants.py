@@ -29,8 +29,8 @@ _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 
 def port_range(text: str) -> range:
     """Parses "8080" or "9000-9099". Raises ValueError."""
-    found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
-    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if not 1 <= first <= last <= 65_535:
         raise ValueError(f"{text!r} is not a port or a range of ports like 9000-9099")
     return range(first, last + 1)
@@ -49,7 +49,7 @@ def drain_wait_ms(tenant: Tenant) -> int:
     return tenant.drain_wait_ms_max or DRAIN_WAIT_MS_DEFAULT
 
 
-def _ports(text: str) -> str:
+def _normalize_ports(text: str) -> str:
     ports = port_range(text)
     return f"{ports[0]}-{ports[-1]}" if len(ports) > 1 else str(ports[0])
 
@@ -61,7 +61,7 @@ def parse_domain(text: str) -> str:
     return name
 
 
-def _app_domain(text: str) -> str:
+def _normalize_app_domain(text: str) -> str:
     app, equals, domain = text.partition("=")
     if not equals or app_name_problem(app):
         raise ValueError(f"{text!r} is not an app and its domain, like blog=blog.example.com")
@@ -73,14 +73,14 @@ def app_domains(tenant: Any) -> dict[str, str]:
     return {domain: app for app, _, domain in (entry.partition("=") for entry in tenant.app_domains)}
 
 
-def _cidr(text: str) -> str:
+def _normalize_cidr(text: str) -> str:
     try:
         return str(parse_network(text))
     except ValueError:
         raise ValueError(f"{text!r} is not an address or a network like 192.0.2.16/28") from None
 
 
-def _registry(text: str) -> str:
+def _normalize_registry(text: str) -> str:
     host, _, path = text.removeprefix("https://").removeprefix("http://").rstrip("/").partition("/")
     if path and not re.fullmatch(r"[a-z0-9._-]+(/[a-z0-9._-]+)*", path):
         raise ValueError(f"{text!r} is not a registry like ghcr.io or ghcr.io/acme")
@@ -106,15 +106,25 @@ TENANT = Table(
     Field("description", "description", Text(r"[^\x00-\x1f\x7f]*", what="one line", characters_max=256), "free text"),
     Field("domain", "domains", TextList(_Normalized(parse_domain)), "domain for routes, with its subdomains"),
     Field(
-        "app-domain", "app_domains", TextList(_Normalized(_app_domain)), "reserve a domain for one app", "APP=DOMAIN"
+        "app-domain",
+        "app_domains",
+        TextList(_Normalized(_normalize_app_domain)),
+        "reserve a domain for one app",
+        "APP=DOMAIN",
     ),
-    Field("port-range", "port_ranges", TextList(_Normalized(_ports)), "ports to publish, such as 9000-9099", "PORTS"),
-    Field("address", "addresses", TextList(_Normalized(_cidr)), "range of floating addresses", "CIDR"),
+    Field(
+        "port-range",
+        "port_ranges",
+        TextList(_Normalized(_normalize_ports)),
+        "ports to publish, such as 9000-9099",
+        "PORTS",
+    ),
+    Field("address", "addresses", TextList(_Normalized(_normalize_cidr)), "range of floating addresses", "CIDR"),
     Field("issuer", "issuers", TextList(NAME), "ACME issuer that routes may use", "NAME"),
     Field(
         "registry",
         "registries",
-        TextList(_Normalized(_registry)),
+        TextList(_Normalized(_normalize_registry)),
         "registry to pull from, such as ghcr.io/acme; local allows loading and building (default: all)",
     ),
     Field("pool", "pools", _STORAGE_NAMES, "disk pool or block device, besides the default pool", "NAME"),
@@ -194,14 +204,14 @@ QUOTA = Table(
 
 SETTINGS = Table(*TENANT.fields, *(replace(field, target=f"quota.{field.target}") for field in QUOTA.fields))
 # These settings reserve something against other tenants, or take effect only in an isolated tenant.
-_KEYS_OF_ISOLATED = (
+_ISOLATED_ONLY_KEYS = (
     "domain app-domain port-range address issuer registry hosts exclusive-hosts "
     "max-processes max-rtprio max-memlock max-drain-wait"
 )
-ISOLATED_ONLY_FIELDS = tuple(field for field in TENANT.fields if field.key in _KEYS_OF_ISOLATED.split())
+ISOLATED_ONLY_FIELDS = tuple(field for field in TENANT.fields if field.key in _ISOLATED_ONLY_KEYS.split())
 # A new tenant's quota. These resources are finite, and one tenant could otherwise take them all.
 INITIAL_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
-INITIAL_STORE_BYTES = 64 << 20  # from feature level 9
+INITIAL_STORE_BYTES = 64 << 20  # applies from feature level 9 on
 INITIAL_WRITTEN_BYTES = 50 << 30
 # Defaults for a new tenant in a strict cluster. Its tasks may use half of the hosts' memory, or at least the minimum.
 STRICT_TASK_MEMORY_BYTES = 512 << 20
@@ -215,14 +225,14 @@ def needs_isolation_level(quota: Quota) -> bool:
 
 def message_and_field(tenant: Tenant, field: Field) -> tuple[Any, str]:
     """Returns the message that holds a field of SETTINGS, and the field's name in it."""
-    within, _, name = field.target.rpartition(".")
-    return tenant.quota if within else tenant, name
+    parent, _, name = field.target.rpartition(".")
+    return tenant.quota if parent else tenant, name
 
 
 def domain_owners(tenants: Iterable[Tenant]) -> dict[str, tuple[str, str]]:
     """Maps each granted domain to (tenant, app). The app is "" unless the domain is reserved for one."""
-    found: dict[str, tuple[str, str]] = {}
+    owners: dict[str, tuple[str, str]] = {}
     for tenant in tenants:
         apps = dict.fromkeys(tenant.domains, "") | app_domains(tenant)
-        found.update((domain, (tenant.meta.name, app)) for domain, app in apps.items())
-    return found
+        owners.update((domain, (tenant.meta.name, app)) for domain, app in apps.items())
+    return owners

@@ -37,11 +37,11 @@ KERNEL_CAPABILITIES = """
 CAPABILITIES = frozenset(["ALL", *KERNEL_CAPABILITIES.split()])
 
 
-def duration_ns(text: str, part: re.Pattern[str], as_written: str) -> Decimal:
-    """Adds up a duration. `part` matches one number with its unit, in the spellings that the caller accepts."""
+def duration_ns(text: str, term_pattern: re.Pattern[str], as_written: str) -> Decimal:
+    """Adds up a duration. `term_pattern` matches one number with its unit, in the spellings that the caller accepts."""
     total = Decimal(0)
     position = 0
-    while match := part.match(text, position):
+    while match := term_pattern.match(text, position):
         total += Decimal(match.group(1)) * NANOSECONDS[match.group(2)]
         position = match.end()
     if text != "0" and (not text or position != len(text)):

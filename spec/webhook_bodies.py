@@ -1,4 +1,4 @@
-"""Parses a webhook's custom headers and renders its body template. Pure."""
+"""Parses a webhook's custom headers and renders its body template."""
 
 from __future__ import annotations
 
@@ -14,7 +14,14 @@ from spec.templates import TemplateError, render
 JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
 _HEADER = re.compile(r"([A-Za-z0-9!#$%&'*+.^_`|~-]+):[ \t]*([!-~][ -~]*)")
-_OWN_HEADERS = ("host", "content-length", "transfer-encoding", "connection", "accept-encoding", "x-fairway-signature")
+_RESERVED_HEADERS = (
+    "host",
+    "content-length",
+    "transfer-encoding",
+    "connection",
+    "accept-encoding",
+    "x-fairway-signature",
+)
 _ESCAPES: Mapping[str, Callable[[str], str]] = {  # keyed by a substring of the content type
     "json": lambda text: json.dumps(text)[1:-1],
     "x-www-form-urlencoded": quote_plus,
@@ -47,7 +54,7 @@ def headers_in(text: str) -> dict[str, str]:
     for line in filter(None, map(str.strip, text.split("\n"))):
         if (match := _HEADER.fullmatch(line)) is None:
             raise ValueError("must be 'Name: value' in printable ASCII")
-        if (name := match[1].lower()) in _OWN_HEADERS or name in headers:
+        if (name := match[1].lower()) in _RESERVED_HEADERS or name in headers:
             raise ValueError(f"{match[1]} is {'given twice' if name in headers else 'set by Fairway'}")
         headers[name] = match[2]
     return headers

@@ -85,8 +85,14 @@ def level_for(webhook: Webhook) -> int:
 
     An older leader would send it JSON or nothing, and would store a password in plaintext.
     """
-    newer = (webhook.type, webhook.sealed_template, webhook.sealed_headers, webhook.sealed_password, webhook.ca_pem)
-    return MONITORING_LEVEL if any(newer) or any(map(names_alerts, webhook.events)) else 0
+    newer_fields = (
+        webhook.type,
+        webhook.sealed_template,
+        webhook.sealed_headers,
+        webhook.sealed_password,
+        webhook.ca_pem,
+    )
+    return MONITORING_LEVEL if any(newer_fields) or any(map(names_alerts, webhook.events)) else 0
 
 
 def _url_problem(text: str) -> str:
@@ -116,19 +122,19 @@ def _check(webhook: Webhook, at: KeyPath) -> None:
 
 
 def _misplaced_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
-    word = TYPES.format_value(webhook.type)
+    type_name = TYPES.format_value(webhook.type)
     for field in WEBHOOK.fields:
         if field.key in _TYPES_WITH:
-            given = getattr(webhook, field.target)
-            if given and webhook.type not in _TYPES_WITH[field.key]:
-                yield field.key, f"has no effect with the type {word}"
-            elif not given and field.key in _NEEDED_BY.get(webhook.type, ()):
-                yield field.key, f"is missing; the type {word} needs it"
+            value = getattr(webhook, field.target)
+            if value and webhook.type not in _TYPES_WITH[field.key]:
+                yield field.key, f"has no effect with the type {type_name}"
+            elif not value and field.key in _NEEDED_BY.get(webhook.type, ()):
+                yield field.key, f"is missing; the type {type_name} needs it"
     if AUDIT in webhook.events and webhook.type != Webhook.TYPE_JSON:
         yield "event", f"{AUDIT} needs the type json"
     only_alerts = webhook.type in (Webhook.TYPE_ALERTMANAGER, Webhook.TYPE_HEARTBEAT)
     if only_alerts and not all(map(names_alerts, webhook.events)):
-        yield "event", f"must name alerts with the type {word}"
+        yield "event", f"must name alerts with the type {type_name}"
 
 
 def _route_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from spec.kinds import ignored
 from spec.table import Field
 
-_OF_WINDOWS = "only for Windows; use deploy.resources.limits.cpus"
+_WINDOWS_ONLY = "only for Windows; use deploy.resources.limits.cpus"
 _REAL_TIME = "real-time scheduling is not available"
 _KEYS = {
     "blkio_config": "disk I/O is not limited",
     "cgroup_parent": "Fairway manages the control groups",
-    "cpu_count": _OF_WINDOWS,
-    "cpu_percent": _OF_WINDOWS,
+    "cpu_count": _WINDOWS_ONLY,
+    "cpu_percent": _WINDOWS_ONLY,
     "cpu_rt_period": _REAL_TIME,
     "cpu_rt_runtime": _REAL_TIME,
     "mac_address": "Fairway assigns addresses",
@@ -19,4 +19,4 @@ _KEYS = {
     "oom_kill_disable": "tasks must be killable when memory runs out",
     "storage_opt": "the size of the container's file system is not limited",
 }
-WITHOUT_EFFECT = tuple(Field(key, "", ignored(why), f"No effect: {why}") for key, why in _KEYS.items())
+WITHOUT_EFFECT = tuple(Field(key, "", ignored(reason), f"No effect: {reason}") for key, reason in _KEYS.items())

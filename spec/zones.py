@@ -24,12 +24,13 @@ def is_kept(spec: objects.ServiceSpec) -> bool:
 
 
 def _owner(spec: objects.ServiceSpec) -> str:
+    """Returns the service whose namespaces this one joins, or ""."""
     container = spec.container
     return container.sharing.processes or container.sharing.ipc or container.network_of
 
 
-def _check_kept(context: Any, at: KeyPath) -> None:
-    """Validates `on_disconnect: keep`. The leader rejects volumes with leases, since it also knows other apps'."""
+def _check_on_disconnect(context: Any, at: KeyPath) -> None:
+    """Validates `on_disconnect: keep`. The leader rejects volumes with leases, as it knows other apps' volumes."""
     spec = context.spec
     if not is_kept(spec):
         return
@@ -74,8 +75,9 @@ def counts_text(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{zone} {counts[zone]}" for zone in sorted(counts))
 
 
-def settle_zones(spec: objects.ServiceSpec, replicas_said: bool) -> None:
-    if spec.zones.counts and not replicas_said and spec.kind not in GLOBAL_KINDS:
+def settle_zones(spec: objects.ServiceSpec, has_replica_count: bool) -> None:
+    """Sets the replica count to the sum over all zones, unless the file gives one."""
+    if spec.zones.counts and not has_replica_count and spec.kind not in GLOBAL_KINDS:
         spec.replicas = min(sum(spec.zones.counts.values()), REPLICAS_MAX)
 
 
@@ -85,7 +87,7 @@ ZONES = (
         "on_disconnect",
         Choice({"replace": ON_DISCONNECT_REPLACE, "keep": ON_DISCONNECT_KEEP}),
         "`keep`: tasks stay on a host that is [cut off](sites.md#a-site-that-is-cut-off). By default, `replace`",
-        rule=_check_kept,
+        rule=_check_on_disconnect,
     ),
     Field(
         "x-fairway.replicas_per_zone",

@@ -15,7 +15,7 @@ from spec.problems import KeyPath
 from spec.table import Field, Part
 
 REFRESH_MS = 60_000
-KEY_SET_BYTES_MAX = 32 << 10  # in the form sent to the proxies
+KEY_SET_BYTES_MAX = 32 << 10  # measured in the form that is sent to the proxies
 _NEEDED_HEADERS = (
     "x-fairway-",
     "x-envoy-",
@@ -38,14 +38,17 @@ def key_set_name(auth: JwtAuth) -> str:
 
 
 def newer_auth(route: Route, content_of: ContentOf) -> str:
-    """Names the values of older `auth` keys that need feature level 7, as a plural phrase. Returns "" if none do."""
+    """Returns a plural phrase for the route's `auth` settings that need feature level 7, or "" if there are none.
+
+    It covers only new kinds of values under keys that older builds already know.
+    """
     if any(map(header_prefix, route.external_auth.headers)):
         return "header prefixes in auth.external"
     try:
-        newer = route.HasField("basic_auth") and read_users(content_of(route.basic_auth) or b"").newer
+        needs_newer_build = route.HasField("basic_auth") and read_users(content_of(route.basic_auth) or b"").newer
     except ValueError:  # the content check reports this
-        newer = False
-    return "htpasswd files with more than passwords and {SHA} hashes" if newer else ""
+        needs_newer_build = False
+    return "htpasswd files with more than passwords and {SHA} hashes" if needs_newer_build else ""
 
 
 def _url_problem(url: str) -> str:
@@ -69,7 +72,7 @@ def _check_jwt(auth: JwtAuth, at: KeyPath) -> None:
         at.refuse("needs issuer with url, since a provider may sign for others with the same keys")
 
 
-def _passed_problem(name: str) -> str:
+def _passed_header_problem(name: str) -> str:
     if name.endswith("*") and not header_prefix(name):
         return "must be a prefix such as Remote-* that covers none of the proxy's own headers"
     return header_problem(name)
@@ -98,7 +101,7 @@ _EXTERNAL = CheckedTable(
     Field(
         "headers",
         "headers",
-        TextList(Text(rule=_passed_problem, characters_max=256), count_max=64),
+        TextList(Text(rule=_passed_header_problem, characters_max=256), count_max=64),
         "Headers of its answer to pass to the service, also `Remote-*`",
     ),
     needs=("service",),

@@ -10,9 +10,20 @@ from spec.kinds import Choice, Flag, Text, TextList, text_of
 from spec.problems import KeyPath
 from spec.table import Field, Part
 
-_WITH_TLS = ("https", "h2")
+_TLS_PROTOCOLS = ("https", "h2")
 # This is an allow list, so that TCP routes do not silently ignore keys that are added to HTTP routes later.
-_OF_TCP = {"name", "hosts", "tcp", "tls", "port", "backends", "backend_tls", "allow_from", "idle_timeout", "access_log"}
+_TCP_ROUTE_KEYS = {
+    "name",
+    "hosts",
+    "tcp",
+    "tls",
+    "port",
+    "backends",
+    "backend_tls",
+    "allow_from",
+    "idle_timeout",
+    "access_log",
+}
 
 
 class BackendProtocol(NamedTuple):
@@ -20,15 +31,15 @@ class BackendProtocol(NamedTuple):
     tls: BackendTls | None
 
 
-def backend_protocol(http: Http, way: Any = None) -> BackendProtocol:
+def backend_protocol(http: Http, via: Any = None) -> BackendProtocol:
     """Returns the protocol and TLS settings for reaching a service.
 
-    `way` is a route, backend or mirror that leads to the service. Its settings override those of the service.
+    `via` is a route, backend or mirror that leads to the service. Its settings override those of the service.
     """
-    own = way.backend_tls if way is not None and way.HasField("backend_tls") else None
-    if way is not None and way.protocol:
-        return BackendProtocol(way.protocol == PORT_PROTOCOL_HTTP2, own)
-    return BackendProtocol(http.http2, own or (http.backend_tls if http.HasField("backend_tls") else None))
+    tls_override = via.backend_tls if via is not None and via.HasField("backend_tls") else None
+    if via is not None and via.protocol:
+        return BackendProtocol(via.protocol == PORT_PROTOCOL_HTTP2, tls_override)
+    return BackendProtocol(http.http2, tls_override or (http.backend_tls if http.HasField("backend_tls") else None))
 
 
 class _Protocol(Choice):
@@ -37,7 +48,7 @@ class _Protocol(Choice):
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         super().fill(value, message, name, at)
-        if isinstance(value, str) and text_of(value).strip() in _WITH_TLS:
+        if isinstance(value, str) and text_of(value).strip() in _TLS_PROTOCOLS:
             message.backend_tls.SetInParent()
 
 
@@ -70,10 +81,10 @@ _TLS = CheckedTable(
     apart=(("ca", "verify"),),
     rule=_check_tls,
 )
-_ABOUT_TLS = "[TLS to the service](backends.md#https)"
+_TLS_DESCRIPTION = "[TLS to the service](backends.md#https)"
 OF_SERVICE = (
     Field("protocol", "http2", _Protocol(False, True), "`http` (default), `h2c`, `grpc`, `https` or `h2`"),
-    Field("backend_tls", "backend_tls", Part(_TLS), _ABOUT_TLS, needs_value=True),
+    Field("backend_tls", "backend_tls", Part(_TLS), _TLS_DESCRIPTION, needs_value=True),
 )
 _PROTOCOL = _Protocol(PORT_PROTOCOL_HTTP1, PORT_PROTOCOL_HTTP2)
 OF_ROUTE = (
@@ -116,7 +127,9 @@ def check_tcp(table: CheckedTable, route: Any, at: KeyPath) -> None:
     """Validates a TCP route. `table` is the table of route fields."""
     if not route.HasField("tcp"):
         return
-    http_keys = tuple(field.key for field in table.fields if field.key not in _OF_TCP and "." not in field.target)
+    http_keys = tuple(
+        field.key for field in table.fields if field.key not in _TCP_ROUTE_KEYS and "." not in field.target
+    )
     for key in table.given(route, http_keys):
         at.below(key.split(".")).refuse("has no effect on a TCP route, whose requests the proxy does not read")
     if not route.hosts:
@@ -128,20 +141,23 @@ def check_tcp(table: CheckedTable, route: Any, at: KeyPath) -> None:
     for index, backend in enumerate(route.backends):
         place = at["backends"][index]
         termination_settings.append((place["backend_tls"], backend.HasField("backend_tls")))
-        for key in _given_for_http(backend):
+        for key in _http_only_keys(backend):
             place[key].refuse("has no effect on a TCP route")
-    for place in (place for place, given in termination_settings if given and passes_through(route)):
-        place.refuse("has no effect with passthrough, where the service ends TLS")
+    for place, is_set in termination_settings:
+        if is_set and passes_through(route):
+            place.refuse("has no effect with passthrough, where the service ends TLS")
     if route.tcp.tls == TcpRoute.TLS_TERMINATE and not route.HasField("tls"):
         at["tcp"].refuse("needs tls, for the certificate with which the proxy ends TLS")
 
 
-def _given_for_http(backend: Any) -> list[str]:
-    return [field.name for field, _ in backend.ListFields() if field.name not in {"service", "weight", *_OF_TCP}]
+def _http_only_keys(backend: Any) -> list[str]:
+    return [
+        field.name for field, _ in backend.ListFields() if field.name not in {"service", "weight", *_TCP_ROUTE_KEYS}
+    ]
 
 
-def tcp_tls(http: Http, route: Any, way: Any) -> BackendTls | None:
-    """Returns the TLS settings from proxy to service on a TCP route. `way` is the route or one of its backends."""
+def tcp_tls(http: Http, route: Any, via: Any) -> BackendTls | None:
+    """Returns the TLS settings from proxy to service on a TCP route. `via` is the route or one of its backends."""
     if passes_through(route):
         return None
-    return backend_protocol(http if way.port in (0, http.port) else Http(), way).tls
+    return backend_protocol(http if via.port in (0, http.port) else Http(), via).tls

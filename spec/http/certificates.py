@@ -1,4 +1,4 @@
-"""Reads a route's certificate from secrets, orders its chain for TLS, and finds its validity period. Pure.
+"""Reads a route's certificate from secrets, orders its chain for TLS, and finds its validity period. Does no I/O.
 
 Error messages never quote the content. `cryptography` is slow to load, so import this module only when there is a
 certificate.
@@ -22,7 +22,7 @@ from spec.http.pem import chain_and_key, pem_text
 
 BLOCKS_MAX = 1000  # a whole bundle of public roots has about 150
 KEYS_MAX = 8
-KEPT_BYTES_MAX = 16 << 20
+KEPT_BYTES_MAX = 16 << 20  # size limit of the cache of bundles
 RSA_BITS_MIN = 2048
 _CURVES = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----([^-]+)-----END \1-----")
@@ -43,16 +43,16 @@ class Bundle:
     not_after_unix_ms: int
 
 
-_kept: dict[tuple[bytes, ...], Bundle] = {}  # cached by file digests, because every proxy plan needs them again
+_cache: dict[tuple[bytes, ...], Bundle] = {}  # cached by file digests, because every proxy plan needs them again
 
 
 def bundle_in(*contents: bytes) -> Bundle:
     """Builds a bundle from PEM blocks in any order, ignoring other text. Raises ValueError."""
     digests = tuple(hashlib.sha256(content).digest() for content in contents)
-    if (bundle := _kept.get(digests)) is None:
-        if sum(len(cached.pem) for cached in list(_kept.values())) > KEPT_BYTES_MAX:
-            _kept.clear()
-        bundle = _kept[digests] = _read(contents)
+    if (bundle := _cache.get(digests)) is None:
+        if sum(len(cached.pem) for cached in list(_cache.values())) > KEPT_BYTES_MAX:
+            _cache.clear()
+        bundle = _cache[digests] = _read(contents)
     return bundle
 
 
@@ -76,32 +76,34 @@ def _read(contents: Sequence[bytes]) -> Bundle:
         raise ValueError("has a certificate that is damaged") from None
     if not leaves:
         raise ValueError("has no certificate in PEM with subject alternative names")
-    leaf, key_pem = _pair(leaves, [_pem(*block) for block in blocks if block[0].endswith("PRIVATE KEY")][:KEYS_MAX])
+    leaf, key_pem = _select_leaf_and_key(
+        leaves, [_pem(*block) for block in blocks if block[0].endswith("PRIVATE KEY")][:KEYS_MAX]
+    )
     chain = _chain(leaf, certificates)
     # Clients can bypass an expired cross-signed certificate further up the chain, but not the direct issuer.
     signers = [cert for cert in chain[1:] if cert.subject == leaf.issuer != cert.issuer]
-    end = min(leaf.not_valid_after_utc, max(cert.not_valid_after_utc for cert in signers or [leaf]))
+    expiry = min(leaf.not_valid_after_utc, max(cert.not_valid_after_utc for cert in signers or [leaf]))
     pem = b"".join(cert.public_bytes(Encoding.PEM) for cert in chain) + key_pem
-    return Bundle(pem, _names(leaf), int(leaf.not_valid_before_utc.timestamp()) * 1000, int(end.timestamp()) * 1000)
+    return Bundle(pem, _names(leaf), int(leaf.not_valid_before_utc.timestamp()) * 1000, int(expiry.timestamp()) * 1000)
 
 
 def check_certificate(hosts: Sequence[str], *contents: bytes) -> None:
     """Raises ValueError unless the files hold a usable certificate and key for all `hosts`."""
-    covered = bundle_in(*contents).names
+    certificate_names = bundle_in(*contents).names
     for host in hosts:
-        if not covered & {host, f"*.{host.partition('.')[2]}"}:
+        if not certificate_names & {host, f"*.{host.partition('.')[2]}"}:
             raise ValueError(f"is not valid for {host}")
 
 
 def is_in_order(*contents: bytes) -> bool:
     """Returns whether hosts older than 0.6.0, which do not reorder PEM blocks, can serve these files."""
-    given = chain_and_key(*contents)
+    original = chain_and_key(*contents)
     ordered = chain_and_key(bundle_in(*contents).pem)
-    if re.search(r"^[ \t]|----- +\S", "".join(given), re.MULTILINE):
+    if re.search(r"^[ \t]|----- +\S", "".join(original), re.MULTILINE):
         return False
     try:
-        first, leaf = (x509.load_pem_x509_certificates(chain.encode())[0] for chain, _ in (given, ordered))
-        return first == leaf and _public_key(given[1].encode()) == leaf.public_key()
+        first, leaf = (x509.load_pem_x509_certificates(chain.encode())[0] for chain, _ in (original, ordered))
+        return first == leaf and _public_key(original[1].encode()) == leaf.public_key()
     except _UNREADABLE:
         return False
 
@@ -111,8 +113,8 @@ def _blocks(content: bytes) -> Iterator[tuple[str, str]]:
 
     Tolerates line breaks that were lost, indented or escaped on the way through variables and forms.
     """
-    for found in _BLOCK.finditer(pem_text(content)):
-        yield found[1], re.sub(r"\s|\\[rn]", "", found[2])
+    for match in _BLOCK.finditer(pem_text(content)):
+        yield match[1], re.sub(r"\s|\\[rn]", "", match[2])
 
 
 def _pem(label: str, text: str) -> bytes:
@@ -150,23 +152,29 @@ def _public_key(key_pem: bytes) -> object:
     return load_pem_private_key(key_pem, None, unsafe_skip_rsa_key_validation=True).public_key()
 
 
-def _pair(sites: Sequence[x509.Certificate], keys: Sequence[bytes]) -> tuple[x509.Certificate, bytes]:
-    usable = []
+def _select_leaf_and_key(leaves: Sequence[x509.Certificate], keys: Sequence[bytes]) -> tuple[x509.Certificate, bytes]:
+    """Returns the newest renewal of the first leaf that has a key, with that key. Raises ValueError."""
+    key_pairs = []
     for key_pem in keys:
         try:
-            usable.append((_public_key(key_pem), key_pem))
+            key_pairs.append((_public_key(key_pem), key_pem))
         except _UNREADABLE:
             continue
-    if not usable:
+    if not key_pairs:
         raise ValueError("needs a private key in PEM, without a passphrase")
-    pairs = [(site, public, key_pem) for site in sites for public, key_pem in usable if _has_key(site, public)]
+    pairs = [
+        (leaf, public_key, key_pem)
+        for leaf in leaves
+        for public_key, key_pem in key_pairs
+        if _has_key(leaf, public_key)
+    ]
     if not pairs:
         raise ValueError("the key does not belong to any certificate with subject alternative names")
-    first = pairs[0][0]
-    renewals = (pair for pair in pairs if _renews(pair[0], first))
-    site, public, key_pem = max(renewals, key=lambda pair: pair[0].not_valid_after_utc, default=pairs[0])
-    _check_kind(public)
-    return site, key_pem
+    first_leaf = pairs[0][0]
+    renewals = (pair for pair in pairs if _renews(pair[0], first_leaf))
+    leaf, public_key, key_pem = max(renewals, key=lambda pair: pair[0].not_valid_after_utc, default=pairs[0])
+    _check_key_type(public_key)
+    return leaf, key_pem
 
 
 def _renews(new: x509.Certificate, old: x509.Certificate) -> bool:
@@ -174,21 +182,21 @@ def _renews(new: x509.Certificate, old: x509.Certificate) -> bool:
 
     A self-signed placeholder does not renew a certificate issued by a CA.
     """
-    later = new.not_valid_before_utc > old.not_valid_before_utc and new.not_valid_after_utc > old.not_valid_after_utc
-    return later and _names(new) >= _names(old) and (new.issuer != new.subject or old.issuer == old.subject)
+    is_later = new.not_valid_before_utc > old.not_valid_before_utc and new.not_valid_after_utc > old.not_valid_after_utc
+    return is_later and _names(new) >= _names(old) and (new.issuer != new.subject or old.issuer == old.subject)
 
 
-def _has_key(certificate: x509.Certificate, public: object) -> bool:
+def _has_key(certificate: x509.Certificate, public_key: object) -> bool:
     try:
-        return certificate.public_key() == public
+        return certificate.public_key() == public_key
     except _UNREADABLE:
         return False
 
 
-def _check_kind(public: object) -> None:
-    if isinstance(public, rsa.RSAPublicKey) and public.key_size >= RSA_BITS_MIN:
+def _check_key_type(public_key: object) -> None:
+    if isinstance(public_key, rsa.RSAPublicKey) and public_key.key_size >= RSA_BITS_MIN:
         return
-    if not (isinstance(public, ec.EllipticCurvePublicKey) and isinstance(public.curve, _CURVES)):
+    if not (isinstance(public_key, ec.EllipticCurvePublicKey) and isinstance(public_key.curve, _CURVES)):
         raise ValueError(f"the key must be RSA with at least {RSA_BITS_MIN} bits, or ECDSA with P-256, P-384 or P-521")
 
 

@@ -56,6 +56,7 @@ class CheckedTable(Table):
         super().read(value, message, at)
 
     def given(self, message: Any, keys: tuple[str, ...]) -> list[str]:
+        """Returns those of `keys` that are set in the message."""
         return self._keys_for_fields(keys, _set_fields(message))
 
     def _keys_for_fields(self, keys: tuple[str, ...], fields: set[str]) -> list[str]:
@@ -66,8 +67,8 @@ class CheckedTable(Table):
         if missing := [key for key in self._needs if not self._keys_for_fields((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
         for group in self._apart:
-            if len(given := self._keys_for_fields(group, fields)) > 1:
-                at.below(given[1].split(".")).refuse(f"cannot be combined with {given[0]}")
+            if len(set_keys := self._keys_for_fields(group, fields)) > 1:
+                at.below(set_keys[1].split(".")).refuse(f"cannot be combined with {set_keys[0]}")
         if self._rule is not None:
             self._rule(message, at)
         super().check(message, at, context)
@@ -100,8 +101,8 @@ def not_empty(text: str) -> str:
 
 
 def _path_problem(path: str) -> str:
-    unclean = "//" in path or {".", ".."} & set(path.split("/"))
-    return "contains //, /. or /.., which the proxy removes from requests" if unclean else not_empty(path)
+    is_unnormalized = "//" in path or {".", ".."} & set(path.split("/"))
+    return "contains //, /. or /.., which the proxy removes from requests" if is_unnormalized else not_empty(path)
 
 
 def header_problem(name: str) -> str:

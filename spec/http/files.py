@@ -19,7 +19,7 @@ from spec.http.pem import chain_and_key
 from spec.problems import KeyPath
 
 PAGE_BYTES_MAX = 64 << 10
-WARNINGS_MAX = 5  # of one file
+WARNINGS_MAX = 5  # per file
 ContentOf = Callable[[objects.FileMount], bytes | None]  # returns None if the content is not available here
 # Reading an absent message creates an empty one, which is slow, so the first field of each path is tested first.
 _ROUTE_FILES: list[tuple[Any, Callable[[Route], objects.FileMount]]] = [
@@ -31,8 +31,8 @@ _ROUTE_FILES: list[tuple[Any, Callable[[Route], objects.FileMount]]] = [
 def files_of_route(route: Route) -> list[objects.FileMount]:
     """Returns the route's secrets and configs, except its certificate and key, which belong to the host name."""
     files = [get(route) for field, get in _ROUTE_FILES if route.HasField(field)]
-    ways: list[Route | RouteBackend | RouteMirror] = [route, *route.backends, *route.mirrors]
-    files += [way.backend_tls.ca for way in ways if way.HasField("backend_tls")]
+    targets: list[Route | RouteBackend | RouteMirror] = [route, *route.backends, *route.mirrors]
+    files += [target.backend_tls.ca for target in targets if target.HasField("backend_tls")]
     files += [entry.page for entry in route.error_pages]
     return [file for file in files if file.name]
 
@@ -80,9 +80,9 @@ def check_contents(route: Route, content_of: ContentOf, at: KeyPath) -> None:
                 place.refuse(f"{files[0].name}: {error}")
 
 
-def check_authorities(way: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: KeyPath) -> None:
+def check_authorities(target: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: KeyPath) -> None:
     """Validates the CA certificates in `backend_tls`, if their content is available."""
-    file = way.backend_tls.ca
+    file = target.backend_tls.ca
     if not file.name or (content := content_of(file)) is None:
         return
     try:
@@ -132,8 +132,8 @@ def _check_descriptors(services: list[str], content: bytes) -> None:
         files = FileDescriptorSet.FromString(content).file
     except DecodeError:
         raise ValueError("is not the output of `protoc --include_imports --descriptor_set_out`") from None
-    known = {f"{file.package}.{service.name}".lstrip(".") for file in files for service in file.service}
-    if missing := [name for name in services if name not in known]:
+    service_names = {f"{file.package}.{service.name}".lstrip(".") for file in files for service in file.service}
+    if missing := [name for name in services if name not in service_names]:
         raise ValueError(f"has no service {missing[0]}")
 
 

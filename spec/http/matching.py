@@ -1,4 +1,4 @@
-"""Matches requests to routes by the same rules as the proxy, for `fairway route test`. Pure."""
+"""Matches requests to routes by the same rules as the proxy, for `fairway route test`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Request:
 def names_covering(host: str) -> list[str]:
     """Returns the `hosts` entries that would match a host name, most specific first."""
     labels = host.split(".")
-    return [host, *(".".join(["*", *labels[cut:]]) for cut in range(1, len(labels))), ANY_HOST]
+    return [host, *(".".join(["*", *labels[start:]]) for start in range(1, len(labels))), ANY_HOST]
 
 
 def is_within(host: str, domain: str) -> bool:

@@ -1,10 +1,11 @@
-"""Decides which request paths are unsafe to forward unchanged. Pure.
+"""Decides which request paths are unsafe to forward unchanged.
 
 Servers disagree on repeated slashes, dot segments, escapes, backslashes and parameters after `;`. That matters only if
 some interpretation of a path would select a different route than its literal text. Such a path is normalized. If it is
 still ambiguous, and a route of the host name restricts access, it is rejected.
 
-The expressions work in both RE2 and Python, and match the whole request target, including the query.
+The expressions work in both RE2 and Python, and match the whole request target, including the query. A "spelling" is
+a set of request targets that such expressions describe.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ _SLASH = rf"(?:[/\\]|{_ESCAPE}(?:2[fF]|5[cC]))"
 _DOT = rf"(?:\.|{_ESCAPE}2[eE])"
 _SEMICOLON = rf"(?:;|{_ESCAPE}3[bB])"
 _PARAMETERS = rf"(?:{_SEMICOLON}[^/?]*)?"
-_GAP = rf"{_PARAMETERS}{_SLASH}(?:{_DOT}?{_PARAMETERS}{_SLASH})*"  # between two segments
+_SEPARATOR = rf"{_PARAMETERS}{_SLASH}(?:{_DOT}?{_PARAMETERS}{_SLASH})*"  # between two segments
 _SEGMENT_END = rf"(?:(?:{_SLASH}|{_SEMICOLON}|\?|{_ESCAPE}(?:00|23|3[fF])).*)?"
 _QUERY = r"(?:\?.*)?"
 _UNPRINTABLE = r"[^?]*[^!-~].*"  # URL parsers drop tabs, for example
 # These paths can escape their prefix. URL parsers read the text after // as a host name.
-_CLIMBING = rf"[^?]*{_SLASH}{_DOT}{_DOT}{_SEGMENT_END}"
-_JUMPING = rf"{_CLIMBING}|{_SLASH}{_SLASH}.*"
-LEAVING = f"{_CLIMBING}|{_UNPRINTABLE}"
+_PARENT_SEGMENT = rf"[^?]*{_SLASH}{_DOT}{_DOT}{_SEGMENT_END}"
+_LEAVES_PREFIX = rf"{_PARENT_SEGMENT}|{_SLASH}{_SLASH}.*"
+LEAVING = f"{_PARENT_SEGMENT}|{_UNPRINTABLE}"  # paths that a server may resolve to outside their prefix
 _UNRESERVED = "%(?:2[dDeE]|3[0-9]|[46][1-9a-fA-F]|[57][0-9aA]|5[fF]|7[eE])"
 _DOTTED = rf"[^?]*(?:\\.*|/{_DOT}{_DOT}?(?:[/?;].*)?)"
 _NOT_NORMAL = rf"{_DOTTED}|[^?]*(?://|{_UNRESERVED}).*|{_UNPRINTABLE}"
@@ -51,34 +52,52 @@ def normal_path(path: str) -> str:
     """Normalizes a path by RFC 3986, section 6.2.2, and merges repeated slashes, as Envoy does."""
     path = re.sub(r"(/\.\.?);[^/]*", r"\1", path)  # before decoding, so an escaped dot keeps its parameters
     segments = re.sub(_UNRESERVED, lambda match: unquote(match[0]), path).replace("\\", "/").split("/")[1:]
-    kept: list[str] = []
+    resolved_segments: list[str] = []
     for segment in segments:
-        kept = kept[:-1] if segment == ".." else kept if segment == "." else [*kept, segment]
-    return re.sub("/+", "/", "/".join(["", *kept, *([""] if not segments or segments[-1] in (".", "..") else [])]))
+        if segment == "..":
+            resolved_segments = resolved_segments[:-1]
+        elif segment != ".":
+            resolved_segments.append(segment)
+    trailing_slash = [""] if not segments or segments[-1] in (".", "..") else []
+    return re.sub("/+", "/", "/".join(["", *resolved_segments, *trailing_slash]))
 
 
 def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that must be normalized, given all routes of a host name."""
-    found = [*_jumps(routes), *_misspellings(routes), *_climbs_past_logins(routes)]
-    open_site = _takes_every_path(routes) and not any(map(_may_refuse, routes))
+    spellings = [*_escaping_spellings(routes), *_non_literal_spellings(routes), *_auth_bypass_spellings(routes)]
+    is_unrestricted = _takes_every_path(routes) and not any(map(_may_refuse, routes))
     for route in routes:
-        near = f"{_loosely(_stem(route))}.*"
+        prefix_regex = f"{_loose_path_regex(_literal_prefix(route))}.*"
         if route.pass_path == Route.PASS_PATH_NORMALIZED or (route.external_auth.service and not route.pass_path):
-            found.append(Spelling((_NOT_NORMAL, near)))  # the auth service may have rules for paths
-        if route.path_pattern and open_site:
-            found += [Spelling((_DOTTED, near)), Spelling((near,), f"{re.escape(_stem(route))}.*")]
+            spellings.append(Spelling((_NOT_NORMAL, prefix_regex)))  # the auth service may have rules for paths
+        if route.path_pattern and is_unrestricted:
+            spellings += [
+                Spelling((_DOTTED, prefix_regex)),
+                Spelling((prefix_regex,), f"{re.escape(_literal_prefix(route))}.*"),
+            ]
         elif route.path_pattern:
-            found.append(Spelling((f"{_NOT_NORMAL}|{_ambiguous_for(route)}", near)))
-    return list(dict.fromkeys(found))
+            spellings.append(Spelling((f"{_NOT_NORMAL}|{_ambiguous_for(route)}", prefix_regex)))
+    return list(dict.fromkeys(spellings))
 
 
 def refused_spellings(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that are rejected if they remain after normalization."""
-    if len(routes) < 2 or not any(map(_guards, routes)):
-        return [*(() if _takes_every_path(routes) else _jumps(routes)), *_climbs_past_logins(routes)]
-    patterns = (route for route in routes if route.path_pattern)
-    found = [Spelling((_ambiguous_for(route), f"{_loosely(_stem(route))}.*")) for route in patterns]
-    return list(dict.fromkeys([*_jumps(routes), *_misspellings(routes), *_climbs_past_logins(routes), *found]))
+    if len(routes) < 2 or not any(map(_restricts_access, routes)):
+        return [*(() if _takes_every_path(routes) else _escaping_spellings(routes)), *_auth_bypass_spellings(routes)]
+    pattern_routes = (route for route in routes if route.path_pattern)
+    ambiguous_spellings = [
+        Spelling((_ambiguous_for(route), f"{_loose_path_regex(_literal_prefix(route))}.*")) for route in pattern_routes
+    ]
+    return list(
+        dict.fromkeys(
+            [
+                *_escaping_spellings(routes),
+                *_non_literal_spellings(routes),
+                *_auth_bypass_spellings(routes),
+                *ambiguous_spellings,
+            ]
+        )
+    )
 
 
 def decided_as(routes: Sequence[Route], path: str) -> str | None:
@@ -89,13 +108,14 @@ def decided_as(routes: Sequence[Route], path: str) -> str | None:
     return None if any(spelling.fits(path) for spelling in refused_spellings(routes)) else path
 
 
-def _guards(route: Route) -> bool:
-    logins = ("basic_auth", "jwt_auth", "external_auth")
-    return bool(route.allow_from) or route.respond.status >= 400 or any(map(route.HasField, logins))  # type: ignore[arg-type]
+def _restricts_access(route: Route) -> bool:
+    """Returns whether the route restricts access, by address, by authentication or with a fixed error."""
+    auth_fields = ("basic_auth", "jwt_auth", "external_auth")
+    return bool(route.allow_from) or route.respond.status >= 400 or any(map(route.HasField, auth_fields))  # type: ignore[arg-type]
 
 
 def _may_refuse(route: Route) -> bool:
-    return _guards(route) or route.HasField("rate_limit") or bool(route.body_bytes_max)
+    return _restricts_access(route) or route.HasField("rate_limit") or bool(route.body_bytes_max)
 
 
 def _has_path(route: Route) -> bool:
@@ -106,7 +126,7 @@ def _takes_every_path(routes: Sequence[Route]) -> bool:
     return any(not (_has_path(route) or route.methods or route.headers or route.query) for route in routes)
 
 
-def _stem(route: Route) -> str:
+def _literal_prefix(route: Route) -> str:
     """Returns the literal prefix of every path that the route matches."""
     if not route.path_pattern:
         return (route.exact_path or route.path).rstrip("/")
@@ -114,26 +134,26 @@ def _stem(route: Route) -> str:
     count = 1
     while count:
         outermost, count = re.subn(r"\([^()]*\)", "", outermost)
-    found = re.match(r"\^?(/[A-Za-z0-9/_-]*)(?![?*{])", route.path_pattern)
-    return found[1].rstrip("/") if found and "|" not in outermost and "\\Q" not in route.path_pattern else ""
+    match = re.match(r"\^?(/[A-Za-z0-9/_-]*)(?![?*{])", route.path_pattern)
+    return match[1].rstrip("/") if match and "|" not in outermost and "\\Q" not in route.path_pattern else ""
 
 
-def _jumps(routes: Sequence[Route]) -> Iterator[Spelling]:
+def _escaping_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
     """Yields the spellings that could jump into or out of a route through `..`, `//` or unprintable characters.
 
     A path that does not contain a route's first segment cannot reach that route under any interpretation.
     """
     # A path must not escape the prefix that a rewrite adds either.
-    bounded = [route for route in routes if _has_path(route) or _rewrites_path(route)]
-    first_segments = sorted({"".join(_stem(route).split("/")[1:2]) for route in bounded})
+    prefixed_routes = [route for route in routes if _has_path(route) or _rewrites_path(route)]
+    first_segments = sorted({"".join(_literal_prefix(route).split("/")[1:2]) for route in prefixed_routes})
     if "" in first_segments or sum(map(len, first_segments)) > CHARACTERS_AT_ONCE_MAX:
-        yield Spelling((f"{_JUMPING}|{_UNPRINTABLE}",))
+        yield Spelling((f"{_LEAVES_PREFIX}|{_UNPRINTABLE}",))
     elif first_segments:
-        named = "|".join(map(_letters, first_segments))
-        yield Spelling((f"{_JUMPING}|{_UNPRINTABLE}", f"[^?]*(?:{named}|[^!-~]).*"))
+        segments_regex = "|".join(map(_segment_regex, first_segments))
+        yield Spelling((f"{_LEAVES_PREFIX}|{_UNPRINTABLE}", f"[^?]*(?:{segments_regex}|[^!-~]).*"))
 
 
-def _climbs_past_logins(routes: Sequence[Route]) -> Iterator[Spelling]:
+def _auth_bypass_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
     """Yields the spellings with `..` under routes that use external authentication.
 
     The auth service may let everybody into /free, and mistake /free/..%2Fadmin for a path below it.
@@ -141,32 +161,38 @@ def _climbs_past_logins(routes: Sequence[Route]) -> Iterator[Spelling]:
     protected = (
         route for route in routes if route.external_auth.service and route.pass_path != Route.PASS_PATH_AS_SENT
     )
-    for stem in sorted(set(map(_stem, protected))):
-        yield Spelling((_CLIMBING, f"{_loosely(stem)}.*"))
+    for stem in sorted(set(map(_literal_prefix, protected))):
+        yield Spelling((_PARENT_SEGMENT, f"{_loose_path_regex(stem)}.*"))
 
 
 def _rewrites_path(route: Route) -> bool:
     return any(field.name not in ("host", "path") for field, _ in route.rewrite.ListFields())
 
 
-def _misspellings(routes: Sequence[Route]) -> Iterator[Spelling]:
+def _non_literal_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
     """Yields the non-literal spellings of the routes' paths.
 
     Paths of the same depth are mutually exclusive, so they can share an expression.
     """
-    alike: dict[tuple[bool, int], list[list[str]]] = defaultdict(lambda: [[]])
-    for exact, path in sorted({(bool(route.exact_path), _stem(route)) for route in routes if not route.path_pattern}):
+    groups_by_depth: dict[tuple[bool, int], list[list[str]]] = defaultdict(lambda: [[]])
+    for exact, path in sorted(
+        {(bool(route.exact_path), _literal_prefix(route)) for route in routes if not route.path_pattern}
+    ):
         if exact or path:
-            groups = alike[exact, path.count("/")]
+            groups = groups_by_depth[exact, path.count("/")]
             if sum(map(len, groups[-1])) > CHARACTERS_AT_ONCE_MAX:
                 groups.append([])
             groups[-1].append(path)
-    for (exact, _), groups in alike.items():
-        ends = (f"(?:{_GAP}{_DOT}?)?{_PARAMETERS}{_QUERY}", f"/?{_QUERY}") if exact else (_SEGMENT_END, "(?:[/?].*)?")
+    for (exact, _), groups in groups_by_depth.items():
+        ends = (
+            (f"(?:{_SEPARATOR}{_DOT}?)?{_PARAMETERS}{_QUERY}", f"/?{_QUERY}")
+            if exact
+            else (_SEGMENT_END, "(?:[/?].*)?")
+        )
         for paths in groups:
-            loosely = "|".join(_loosely(stem).removeprefix(_GAP) for stem in paths)
-            start = _GAP if paths != [""] else ""
-            yield Spelling((f"{start}(?:{loosely}){ends[0]}",), f"(?:{'|'.join(map(re.escape, paths))}){ends[1]}")
+            alternatives = "|".join(_loose_path_regex(stem).removeprefix(_SEPARATOR) for stem in paths)
+            start = _SEPARATOR if paths != [""] else ""
+            yield Spelling((f"{start}(?:{alternatives}){ends[0]}",), f"(?:{'|'.join(map(re.escape, paths))}){ends[1]}")
 
 
 def _ambiguous_for(route: Route) -> str:
@@ -178,14 +204,17 @@ def _ambiguous_for(route: Route) -> str:
     return "|".join([_AMBIGUOUS, *(f"[^?]*{_ESCAPE}(?i:{ord(char):x}).*" for char in punctuation)])
 
 
-def _loosely(path: str) -> str:
-    return "".join(_GAP + _letters(segment) for segment in path.split("/")[1:])
+def _loose_path_regex(path: str) -> str:
+    """Returns a regex for every spelling that some server could read as `path`."""
+    return "".join(_SEPARATOR + _segment_regex(segment) for segment in path.split("/")[1:])
 
 
-def _letters(segment: str) -> str:
+def _segment_regex(segment: str) -> str:
     """Returns a regex that matches the segment with each character either literal or percent-encoded."""
-    found = []
-    for letter in unquote(segment, "latin-1"):
-        escaped = f"{_ESCAPE}(?i:{ord(letter):02x})"
-        found.append(f"(?:{re.escape(letter)}|{escaped})" if "!" <= letter <= "~" and letter not in "/?%" else escaped)
-    return "".join(found)
+    pieces = []
+    for character in unquote(segment, "latin-1"):
+        escaped = f"{_ESCAPE}(?i:{ord(character):02x})"
+        pieces.append(
+            f"(?:{re.escape(character)}|{escaped})" if "!" <= character <= "~" and character not in "/?%" else escaped
+        )
+    return "".join(pieces)

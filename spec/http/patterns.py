@@ -1,4 +1,4 @@
-"""Validates the regular expressions (RE2) of routes, and their replacements in redirects and rewrites. Pure."""
+"""Validates the regular expressions (RE2) of routes, and their replacements in redirects and rewrites."""
 
 from __future__ import annotations
 
@@ -68,10 +68,10 @@ def _may_compile(pattern: str, at: KeyPath) -> bool:
 def pieces(pattern: str, replacement: str) -> list[str | int]:
     """Splits a replacement into literal text and group numbers. Raises ValueError."""
     regex = compiled(pattern)
-    found: list[str | int] = []
+    result: list[str | int] = []
     for index, part in enumerate(_REFERENCE.split(replacement)):
         if index % 2 == 0 or part == "$":
-            found.append(part)
+            result.append(part)
             continue
         name = part.strip("{}")
         number = int(name) if name.isdecimal() else regex.groupindex.get(name)
@@ -80,8 +80,8 @@ def pieces(pattern: str, replacement: str) -> list[str | int]:
             raise ValueError(f"names the group {name}, which the pattern does not have{hint}")
         if number > GROUP_NUMBER_MAX:
             raise ValueError(f"names group {number}; the limit is {GROUP_NUMBER_MAX}. Write other groups as (?:...)")
-        found.append(number)
-    return found
+        result.append(number)
+    return result
 
 
 def sees_path_only(pattern: str) -> bool:
@@ -102,13 +102,14 @@ class Destinations:
 
 
 def destinations(rule: UrlPattern) -> Destinations:
+    """Returns the host names that the rule's replacement can produce."""
     parts = pieces(rule.pattern, rule.replacement)
     text = "".join(part.lower() if isinstance(part, str) else "\0" for part in parts)
     start = _ABSOLUTE.match(text)
     rest = text[start.end() :] if start else text
     first, *others = re.split(r"[/?#]|:[\d\0]*(?:[/?#]|$)", rest)[0].split("\0")
-    skipped = start[0].count("\0") if start else 0
-    group = [part for part in parts if isinstance(part, int)][skipped] if others else None
+    scheme_groups = start[0].count("\0") if start else 0
+    group = [part for part in parts if isinstance(part, int)][scheme_groups] if others else None
     last = next((part for part in reversed(others) if part), "")
     if not last and (first[-1:].isalnum() or first.endswith("]")):  # only a port or a path may follow
         return Destinations(bool(start), first, "", "/", "/", group)
@@ -158,8 +159,14 @@ def check_replacement(change: Any, at: KeyPath) -> bool:
 def _check_redirect(rule: UrlPattern, at: KeyPath) -> None:
     if not check_replacement(rule, at):
         return
-    to = destinations(rule)
-    if to.absolute and to.group and not to.name and not to.domain and _is_in_path(rule.pattern, to.group):
+    targets = destinations(rule)
+    if (
+        targets.absolute
+        and targets.group
+        and not targets.name
+        and not targets.domain
+        and _is_in_path(rule.pattern, targets.group)
+    ):
         at["replacement"].refuse(
             "takes its host name from the path, so a link to your site could lead anywhere; "
             "end the name with a domain, like https://${1}.example.com/"

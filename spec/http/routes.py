@@ -49,14 +49,14 @@ SHARE = Scaled(share_millionths, formatting.share_text, MILLION, low=1)
 TIME = Duration(1, 7 * DAY_MS)
 METHODS = TextList(_Method(r"[A-Z-]{1,32}", "GET", what="a method", rule=not_empty), count_max=32)
 _STATUSES = TextList(Integer(400, 599), count_max=200)
-_CHANGES = Part(
+_HEADER_CHANGES = Part(
     Table(
         Field("set", "set", HEADERS),
         Field("add", "add", HEADERS),
         Field("remove", "remove", TextList(HEADER, count_max=64)),
     )
 )
-_URL = (
+_URL_FIELDS = (
     Field("host", "host", HostName(NAME, "example.com", what="a host name", characters_max=253), "New host name"),
     Field("path", "path", PATH, "New path"),
     Field("prefix", "prefix", PATH, "Replaces the part that `path` of the route matched"),
@@ -96,7 +96,7 @@ _BACKEND = CheckedTable(
     *SERVICE,
     *OF_BACKEND,
     Field("weight", "weight", Integer(0, MILLION), "Relative share of the requests; default: 1"),
-    Field("request_headers", "request_headers", _CHANGES, "Header changes for this backend"),
+    Field("request_headers", "request_headers", _HEADER_CHANGES, "Header changes for this backend"),
     needs=("service",),
 )
 _MIRROR = CheckedTable(
@@ -104,13 +104,13 @@ _MIRROR = CheckedTable(
 )
 _REDIRECT = CheckedTable(
     Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
-    *_URL,
+    *_URL_FIELDS,
     Field("port", "port", PORT, "New port"),
     Field("status", "status", Choice({str(code): code for code in (301, 302, 303, 307, 308)}), "Default: 302"),
     apart=(("path", "prefix"),),
 )
 _REWRITE = CheckedTable(
-    *_URL,
+    *_URL_FIELDS,
     Field("pattern", "pattern", PATTERN, "[Regular expression](route-patterns.md) that is searched in the path"),
     Field("replacement", "replacement", REPLACEMENT, "Replaces each match; may end in a query"),
     apart=(("path", "prefix", "pattern"),),
@@ -185,6 +185,7 @@ CALLS = (
     Field("access_log", "access_log", Flag(), "Log requests for `fairway route logs`"),
 )
 MATCHING = ("hosts", "host", "path", "exact_path", "path_pattern", "methods", "headers", "query")
+# The keys that apply only to a route that sends requests to a service.
 OF_FORWARDING = (
     *("port", "backends", "mirrors", "rewrite", "request_headers", "timeout", "idle_timeout", "retries"),
     *("protocol", "backend_tls", "grpc_web", "transcode", "pass_path", "underscore_headers"),
@@ -198,12 +199,12 @@ def forwards(route: Any) -> bool:
 
 def _check_route(route: Any, at: KeyPath) -> None:
     check_tcp(ROUTE, route, at)
-    for key in () if forwards(route) else ROUTE.given(route, OF_FORWARDING):
-        at[key].refuse("has no effect with redirect or respond")
-    if route.HasField("redirect") and not _REDIRECT.given(
-        route.redirect, parts := ("scheme", "host", "port", "path", "prefix")
-    ):
-        at["redirect"].refuse(f"needs {one_of(parts)}")
+    if not forwards(route):
+        for key in ROUTE.given(route, OF_FORWARDING):
+            at[key].refuse("has no effect with redirect or respond")
+    url_keys = ("scheme", "host", "port", "path", "prefix")
+    if route.HasField("redirect") and not _REDIRECT.given(route.redirect, url_keys):
+        at["redirect"].refuse(f"needs {one_of(url_keys)}")
     for key in ("redirect", "rewrite"):
         if getattr(route, key).prefix and (route.exact_path or route.path_pattern):
             at[key]["prefix"].refuse("needs a route that matches by path")
@@ -272,8 +273,8 @@ ROUTE: CheckedTable = CheckedTable(
     REDIRECTS,
     Field("respond", "respond", Part(_RESPOND, short="status"), "Answer without asking the service"),
     Field("rewrite", "rewrite", Part(_REWRITE), "Change the URL for the service"),
-    Field("request_headers", "request_headers", _CHANGES, "`set`, `add` and `remove` headers"),
-    Field("response_headers", "response_headers", _CHANGES, "The same for responses"),
+    Field("request_headers", "request_headers", _HEADER_CHANGES, "`set`, `add` and `remove` headers"),
+    Field("response_headers", "response_headers", _HEADER_CHANGES, "The same for responses"),
     Field("pass_path", "pass_path", _PASS_PATH, "`as-sent` or `normalized`; see [Paths](#paths)"),
     Field("underscore_headers", "underscore_headers", Flag(), "Pass on request headers with `_` in their names"),
     *CALLS,
@@ -316,6 +317,6 @@ def match_text(route: Any) -> str:
     path = (
         f"={route.exact_path}" if route.exact_path else f"~{route.path_pattern}" if route.path_pattern else route.path
     )
-    more = [f"{name}:{value}" for name, value in sorted(route.headers.items())]
-    more += [f"?{name}={value}" for name, value in sorted(route.query.items())]
-    return " ".join(filter(None, [",".join(route.methods), path or "/", *more]))
+    conditions = [f"{name}:{value}" for name, value in sorted(route.headers.items())]
+    conditions += [f"?{name}={value}" for name, value in sorted(route.query.items())]
+    return " ".join(filter(None, [",".join(route.methods), path or "/", *conditions]))

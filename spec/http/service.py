@@ -15,7 +15,7 @@ from spec.kinds import Choice, Custom, Flag, Integer, Text, TextList
 from spec.problems import KeyPath, Path
 from spec.table import Field, Part, Parts, Table
 
-ROUTES_MAX = 1_000  # of one service
+ROUTES_MAX = 1_000  # per service
 CLUSTER_ROUTES_MAX = 10_000  # counted once for each host name
 HTTP_PORT = 80
 HTTPS_PORT = 443
@@ -152,21 +152,21 @@ def tls_source(route: Route) -> tuple[str, ...]:
     return (route.tls.issuer, route.tls.certificate.name, route.tls.key.name)
 
 
-def https_conflict(uses: dict[str, bool], route: Route, host: str) -> str:
+def https_conflict(is_tcp_by_host: dict[str, bool], route: Route, host: str) -> str:
     """Returns an error if the host name has both an HTTPS and a TCP route, or else "".
 
-    `uses` records whether each host name seen so far has a TCP route, and is updated.
+    `is_tcp_by_host` records whether each host name seen so far has a TCP route, and is updated.
     """
-    tcp = route.HasField("tcp")
-    if (tcp or route.HasField("tls")) and uses.setdefault(host, tcp) != tcp:
+    is_tcp = route.HasField("tcp")
+    if (is_tcp or route.HasField("tls")) and is_tcp_by_host.setdefault(host, is_tcp) != is_tcp:
         return f"{host} cannot have both a TCP route and an HTTP route with tls"
     return ""
 
 
-def targets_of(route: Route, own: str) -> Iterator[tuple[Path, str, int]]:
+def targets_of(route: Route, service_name: str) -> Iterator[tuple[Path, str, int]]:
     """Yields (key, service, port or 0) for every destination of the route's requests."""
     if forwards(route) and not route.backends:
-        yield (), own, route.port
+        yield (), service_name, route.port
     for key in ("backends", "mirrors"):
         for index, target in enumerate(getattr(route, key)):
             yield (key, index), target.service, target.port
@@ -201,35 +201,39 @@ def _check_in_app(context: Any, at: KeyPath) -> None:
 
 def _check_targets(context: Any, route: Route, at: KeyPath) -> None:
     for key, name, port in targets_of(route, context.name):
-        other = context.app.services.get(name)
-        if other is None or not other.networks:
+        target_spec = context.app.services.get(name)
+        if target_spec is None or not target_spec.networks:
             at.below(key).refuse(f"names {name!r}, which is not a service of the app with a network")
-        elif not port and not other.http.port:
+        elif not port and not target_spec.http.port:
             at.below(key).refuse(f"needs a port: set x-fairway.http.port of {name}")
         elif "auth" not in key:
             target = getattr(route, str(key[0]))[key[1]] if key else route
-            if problem := _protocol_problem(route, target, name, other.http):
+            if problem := _protocol_problem(route, target, name, target_spec.http):
                 at.below(key).refuse(problem)
 
 
-def _protocol_problem(route: Route, way: Any, name: str, http: Http) -> str:
-    if (route.grpc_web or route.HasField("transcode")) and not backend_protocol(http, way).http2:
+def _protocol_problem(route: Route, target: Any, name: str, http: Http) -> str:
+    if (route.grpc_web or route.HasField("transcode")) and not backend_protocol(http, target).http2:
         return f"translates to gRPC: set x-fairway.http.protocol of {name} to grpc"
-    if http.HasField("mesh") and way.port in (0, http.port):
+    if http.HasField("mesh") and target.port in (0, http.port):
         if route.HasField("tcp"):
             return f"is a TCP route to port {http.port} of {name}, which only HTTP through the mesh reaches"
-        if backend_protocol(http, way) != backend_protocol(http):
+        if backend_protocol(http, target) != backend_protocol(http):
             return f"reaches port {http.port} of {name} through the mesh, by the protocol that {name} itself names"
     return ""
 
 
-def _ports_of(app: control.AppSpec, route: Route, own: str) -> set[tuple[str, int]]:
+def _ports_of(app: control.AppSpec, route: Route, service_name: str) -> set[tuple[str, int]]:
     """Returns (service, port) for the route's backends and mirrors."""
-    targets = ((name, port) for key, name, port in targets_of(route, own) if "auth" not in key and name in app.services)
+    targets = (
+        (name, port)
+        for key, name, port in targets_of(route, service_name)
+        if "auth" not in key and name in app.services
+    )
     return {(name, port or app.services[name].http.port) for name, port in targets}
 
 
-def _check_no_way_around(app: control.AppSpec, at: KeyPath) -> None:
+def _check_no_auth_bypass(app: control.AppSpec, at: KeyPath) -> None:
     """Rejects TCP routes to a port that another route protects with authentication.
 
     Through a TCP route, a client could forge the headers in which the proxy identifies the user.
@@ -239,12 +243,12 @@ def _check_no_way_around(app: control.AppSpec, at: KeyPath) -> None:
         for name in sorted(app.services)
         for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX])
     ]
-    guarded = {port for name, _, route in routes if _has_auth(route) for port in _ports_of(app, route, name)}
+    protected_ports = {port for name, _, route in routes if _has_auth(route) for port in _ports_of(app, route, name)}
     for name, index, route in routes:
         if route.HasField("tcp"):
-            for other, port in sorted(guarded & _ports_of(app, route, name)):
+            for service_name, port in sorted(protected_ports & _ports_of(app, route, name)):
                 at[name]["x-fairway"]["http"]["routes"][index]["tcp"].refuse(
-                    f"would let clients past the auth of another route to port {port} of {other}"
+                    f"would let clients past the auth of another route to port {port} of {service_name}"
                 )
 
 
@@ -255,19 +259,19 @@ def _has_auth(route: Route) -> bool:
 def check_routes_together(app: control.AppSpec, at: KeyPath) -> None:
     """Checks that no route hides another, each host name has one certificate, and no proxy port is published."""
     matches: dict[tuple[object, ...], str] = {}
-    sources: dict[str, tuple[str, ...]] = {}
-    uses: dict[str, bool] = {}
-    _check_no_way_around(app, at)
+    tls_sources: dict[str, tuple[str, ...]] = {}
+    is_tcp_by_host: dict[str, bool] = {}
+    _check_no_auth_bypass(app, at)
     for name in sorted(app.services):
         for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX]):
             place = at[name]["x-fairway"]["http"]["routes"][index]
-            own = f"{name}/{route_name(route, index)}"
+            route_label = f"{name}/{route_name(route, index)}"
             for host in hosts_of(route):
-                if (other := matches.setdefault((host, *match_of(route)), own)) != own:
-                    place.refuse(f"takes the same requests for {host} as route {other}")
-                if problem := https_conflict(uses, route, host):
+                if (other_label := matches.setdefault((host, *match_of(route)), route_label)) != route_label:
+                    place.refuse(f"takes the same requests for {host} as route {other_label}")
+                if problem := https_conflict(is_tcp_by_host, route, host):
                     place.refuse(problem)
-                elif route.HasField("tls") and sources.setdefault(host, tls_source(route)) != tls_source(route):
+                elif route.HasField("tls") and tls_sources.setdefault(host, tls_source(route)) != tls_source(route):
                     place["tls"].refuse(f"differs from that of another route for {host}")
     if matches:
         for name in sorted(app.services):

@@ -16,7 +16,7 @@ from spec.maintenance.windows import parse_blackout, parse_window
 from spec.problems import Diagnostics, KeyPath
 from spec.table import Field, Table
 
-HOSTS_MAX = 2_000  # of one run
+HOSTS_MAX = 2_000  # per run
 SEARCHES_MAX = 100  # patterns and labels in --hosts, each of which is tried on every host
 SEARCH_CHARACTERS_MAX = 8_192  # total length of those patterns and labels
 SCRIPT_BYTES_MAX = 128 << 10
@@ -156,7 +156,7 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
             f"--hosts takes at most {SEARCHES_MAX} patterns and labels, with {SEARCH_CHARACTERS_MAX} characters in all",
         ),
     )
-    return [message for broken, message in rules if broken]
+    return [message for is_violated, message in rules if is_violated]
 
 
 def may_reboot(spec: MaintenanceSpec) -> bool:
@@ -170,8 +170,8 @@ def drains_only_for_reboot(spec: MaintenanceSpec) -> bool:
 
 def needed_levels(spec: MaintenanceSpec) -> list[tuple[int, str]]:
     """Returns the feature levels that the options need, each with the name of its feature in the plural."""
-    what = "runs with --patch" if spec.patch else "runs with --no-drain and a reboot"
-    return [(PATCHING_LEVEL, what)] if drains_only_for_reboot(spec) else []
+    feature = "runs with --patch" if spec.patch else "runs with --no-drain and a reboot"
+    return [(PATCHING_LEVEL, feature)] if drains_only_for_reboot(spec) else []
 
 
 def action_text(spec: MaintenanceSpec) -> str:

@@ -1,4 +1,4 @@
-"""Decides which hosts an upgrade has to change. Pure.
+"""Decides which hosts an upgrade has to change.
 
 The client and the leader both apply these rules, because the leader of a cluster that is being upgraded may predate
 them.
@@ -22,7 +22,7 @@ class Change(enum.Enum):
     """Says what installing a package would mean for a host."""
 
     UPGRADE = enum.auto()
-    FINISH = enum.auto()  # the build runs, but the run that installed it did not get to its end on this host
+    FINISH = enum.auto()  # the host has the build, but the maintenance run that installed it did not finish there
     DOWNGRADE = enum.auto()
     NONE = enum.auto()
 
@@ -34,7 +34,7 @@ class _Attempt:
 
 
 class UpgradeHistory:
-    """Knows which packages the stored runs have installed, or begun to install, on each host."""
+    """Records which packages the stored runs have installed, or begun to install, on each host."""
 
     def __init__(self, runs: Iterable[Maintenance]) -> None:
         self._attempts: dict[str, list[_Attempt]] = {}  # by node id, oldest first
@@ -50,19 +50,23 @@ class UpgradeHistory:
         attempts = self._attempts.get(node.meta.id, [])
         if is_newer(node.description.fairway_version, version_of(package)) or _was_replaced(package, node, attempts):
             return Change.DOWNGRADE
-        if not _runs(package, node, attempts) or may_reboot(spec):
+        if not _runs_build(package, node, attempts) or may_reboot(spec):
             return Change.UPGRADE
-        own = [attempt for attempt in attempts if _is_same_build(attempt.package, package)]
-        return Change.FINISH if node.life.upgrading or (own and not own[-1].done) else Change.NONE
+        same_build_attempts = [attempt for attempt in attempts if _is_same_build(attempt.package, package)]
+        return (
+            Change.FINISH
+            if node.life.upgrading or (same_build_attempts and not same_build_attempts[-1].done)
+            else Change.NONE
+        )
 
 
-def _is_same_build(one: FairwayPackage, other: FairwayPackage) -> bool:
-    if one.build and other.build:
-        return (one.version, one.build) == (other.version, other.build)
-    return one.sha256 == other.sha256
+def _is_same_build(package: FairwayPackage, other: FairwayPackage) -> bool:
+    if package.build and other.build:
+        return (package.version, package.build) == (other.version, other.build)
+    return package.sha256 == other.sha256
 
 
-def _runs(package: FairwayPackage, node: Node, attempts: list[_Attempt]) -> bool:
+def _runs_build(package: FairwayPackage, node: Node, attempts: list[_Attempt]) -> bool:
     """Returns whether the node runs the package's build. Different builds can have the same version."""
     description = node.description
     if not description.fairway_version or description.fairway_version != version_of(package):
@@ -73,12 +77,16 @@ def _runs(package: FairwayPackage, node: Node, attempts: list[_Attempt]) -> bool
 
 
 def _was_replaced(package: FairwayPackage, node: Node, attempts: list[_Attempt]) -> bool:
-    """Returns whether the node's build has the same version, and first came to it after the package's build."""
+    """Returns whether the node's current build has the package's version and was first installed after it."""
     if not package.build or node.description.fairway_version != package.version:
         return False
     builds = [attempt.package.build for attempt in attempts if attempt.done and attempt.package.build]
-    running = node.description.fairway_build
-    return package.build in builds and running in builds and builds.index(package.build) < builds.index(running)
+    running_build = node.description.fairway_build
+    return (
+        package.build in builds
+        and running_build in builds
+        and builds.index(package.build) < builds.index(running_build)
+    )
 
 
 def version_of(package: FairwayPackage) -> str:
@@ -110,7 +118,7 @@ def upgrades_among(runs: Iterable[Maintenance]) -> list[Maintenance]:
 
 
 def untouched_hosts(run: Maintenance) -> list[MaintenanceHost]:
-    """Returns the hosts that a run has yet to finish, and on which it is doing nothing now. Failed ones come last."""
+    """Returns the hosts that the run has not finished and is not changing right now. Failed ones come last."""
     if has_ended(run):
         return []
     running = hosts_in(run, MaintenanceHost.STATE_RUNNING)

@@ -1,6 +1,6 @@
-"""Parses and evaluates maintenance windows, such as "second Tuesday 02:00-05:00", and blackout dates. Pure.
+"""Parses and evaluates maintenance windows, such as "second Tuesday 02:00-05:00", and blackout dates.
 
-Times are wall-clock times. A time that a clock change skips falls as long after midnight as it does on other days. If a
+Times are wall-clock times. If a clock change skips a time, it is taken as the usual interval after midnight. If a
 time occurs twice, the first occurrence counts.
 """
 
@@ -45,27 +45,27 @@ class Window:
 
 def parse_window(text: str) -> Window:
     """Parses a window such as "Mon-Fri 22:00-01:00". Raises ValueError."""
-    plain = re.sub(r" ?([-,]) ?", r"\1", " ".join(text.lower().replace("\N{EN DASH}", "-").split()))
-    found = _WINDOW.fullmatch(plain)
-    if found is None:
+    normalized = re.sub(r" ?([-,]) ?", r"\1", " ".join(text.lower().replace("\N{EN DASH}", "-").split()))
+    match = _WINDOW.fullmatch(normalized)
+    if match is None:
         raise ValueError(f"{text!r} is not a window like 'second Tuesday 02:00-05:00' or 'Mon-Fri 22:00-01:00'")
-    start, end = (timedelta(hours=int(found[at]), minutes=int(found[at + 1])) for at in (2, 4))
+    start, end = (timedelta(hours=int(match[group]), minutes=int(match[group + 1])) for group in (2, 4))
     if start >= _DAY or end > _DAY or start == end:
         raise ValueError(f"{text!r} needs two different times from 00:00 to 24:00")
-    days = found[1] or ""
+    days = match[1] or ""
     first, _, rest = days.partition(" ")
     week = _WEEKS.get(first, 0)
     return Window(_weekdays(rest if week else _GROUPS.get(days, days)), week, start, end if end > start else end + _DAY)
 
 
 def _weekdays(text: str) -> frozenset[int]:
-    found: set[int] = set()
+    weekdays: set[int] = set()
     for part in text.split(","):
         first, dash, last = part.partition("-")
         begin = _weekday(first)
         end = _weekday(last if dash else first)
-        found.update((begin + step) % 7 for step in range((end - begin) % 7 + 1))
-    return frozenset(found)
+        weekdays.update((begin + step) % 7 for step in range((end - begin) % 7 + 1))
+    return frozenset(weekdays)
 
 
 def _weekday(word: str) -> int:
@@ -79,7 +79,8 @@ def parse_blackout(text: str) -> tuple[date, date]:
     """Returns the first and last day of a date or date range. Raises ValueError."""
     first, dots, last = text.partition("..")
     try:
-        begin, end = date.fromisoformat(first.strip()), date.fromisoformat((last if dots else first).strip())
+        begin = date.fromisoformat(first.strip())
+        end = date.fromisoformat((last if dots else first).strip())
     except ValueError:
         raise ValueError(f"{text!r} is not a date like 2027-12-24 or a range like 2027-12-20..2028-01-03") from None
     if end < begin:
@@ -98,12 +99,12 @@ class Calendar:
     def next_window(self, unix_ms: int) -> tuple[int, int]:
         """Returns the start and end of the first window that ends after `unix_ms` and avoids blackouts, or (0, 0)."""
         yesterday = self._local(unix_ms).date() - _DAY
-        for day in (yesterday + ahead * _DAY for ahead in range(DAYS_AHEAD_MAX)):
+        for day in (yesterday + days_ahead * _DAY for days_ahead in range(DAYS_AHEAD_MAX)):
             midnight = datetime.combine(day, time(), self._zone)
             for window in self._windows:
                 if not window.opens_on(day):
                     continue
-                start, end = (int((midnight + since).timestamp()) * 1000 for since in (window.start, window.end))
+                start, end = (int((midnight + offset).timestamp()) * 1000 for offset in (window.start, window.end))
                 if end <= start:  # a clock change skips the whole window
                     end = start + int((window.end - window.start).total_seconds()) * 1000
                 if end > unix_ms and not self.blacked_out(start, end):

@@ -26,7 +26,7 @@ def target_key(target: str) -> str:
 
 
 def anonymous_targets(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> list[str]:
-    """Returns the mount points of a task's anonymous volumes: those of its spec, and uncovered ones of its image."""
+    """Returns the mount points of a task's anonymous volumes, including image volumes that no mount covers."""
     is_anonymous = dict.fromkeys(map(normal_target, image_volumes), True)
     for mount in mounts:
         is_anonymous[normal_target(mount.target)] = mount.kind == Mount.KIND_VOLUME and not mount.source
@@ -34,8 +34,10 @@ def anonymous_targets(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> 
 
 
 def writable_files(mounts: Iterable[Mount]) -> dict[str, Mount]:
-    """Returns the single project files of which a task has its own copy, by mount point. A copy that the task changes
-    after its start becomes an anonymous volume."""
+    """Returns, by mount point, the single project files of which a task gets its own copy.
+
+    A copy that the task changes after its start becomes an anonymous volume.
+    """
     files = (
         mount for mount in mounts if mount.kind == Mount.KIND_SHIPPED and mount.shipped.file and not mount.read_only
     )
@@ -44,6 +46,6 @@ def writable_files(mounts: Iterable[Mount]) -> dict[str, Mount]:
 
 def anonymous_name(owner: Anonymous) -> str:
     """Returns a name such as `db.1@var-lib-db`, which no Compose file can give a volume."""
-    place = re.sub(r"[^A-Za-z0-9_]+", "-", owner.target)[-_TARGET_CHARACTERS_MAX:].strip("-")
-    place = "container" if owner.target == LAYER_TARGET else place
-    return f"{owner.service}.{owner.slot}@{place or owner.key}"
+    target_text = re.sub(r"[^A-Za-z0-9_]+", "-", owner.target)[-_TARGET_CHARACTERS_MAX:].strip("-")
+    target_text = "container" if owner.target == LAYER_TARGET else target_text
+    return f"{owner.service}.{owner.slot}@{target_text or owner.key}"

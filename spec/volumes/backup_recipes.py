@@ -1,4 +1,4 @@
-"""Defines the dump and load scripts behind backup recipes such as `x-fairway: {backup: postgres}`. Pure.
+"""Defines the dump and load scripts behind backup recipes such as `x-fairway: {backup: postgres}`.
 
 They run in `sh` with the tools and variables of the official images. A `load` must read the dumps of all earlier
 releases. It runs against a server that has just initialised an empty volume and is restarted afterwards. That server's
@@ -17,14 +17,14 @@ from proto.containers_pb2 import Hook
 from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec
 
-SUBPATH = "FAIRWAY_SUBPATH"  # in the environment of a recipe's `load`: the folder of the volume that the task mounts
+SUBPATH = "FAIRWAY_SUBPATH"  # the variable that tells a recipe's `load` which folder of the volume the task mounts
 # tests/volumes restores the layouts of these images. Other publishers' images use different folders and variables.
-_OF_IMAGES = {
+_RECIPE_BY_IMAGE = {
     **dict.fromkeys(("library/postgres", "postgis/postgis", "timescale/timescaledb", "pgvector/pgvector"), "postgres"),
     "library/mariadb": "mariadb",
     **dict.fromkeys(("valkey/valkey", "library/redis"), "valkey"),
 }
-_DATABASES = {"timescaledb-ha", *(image.partition("/")[2] for image in _OF_IMAGES)}
+_DATABASES = {"timescaledb-ha", *(image.partition("/")[2] for image in _RECIPE_BY_IMAGE)}
 
 _COMMON = r"""
 fail() { echo "error: $*" >&2; exit 1; }
@@ -283,19 +283,19 @@ RECIPES = {"postgres": _POSTGRES, "mariadb": _MARIADB, "sqlite": _SQLITE, "valke
 
 def recipe_for(image: str) -> str:
     """Returns the name of the recipe that is known to work for the image, or ""."""
-    return _OF_IMAGES.get("/".join(_maker_and_name(image)), "")
+    return _RECIPE_BY_IMAGE.get("/".join(_publisher_and_name(image)), "")
 
 
 def is_database(image: str) -> bool:
     """Returns whether the image is named after a database server, regardless of its publisher."""
-    return _maker_and_name(image)[1] in _DATABASES
+    return _publisher_and_name(image)[1] in _DATABASES
 
 
-def _maker_and_name(image: str) -> tuple[str, str]:
+def _publisher_and_name(image: str) -> tuple[str, str]:
     """Returns the image's publisher and name. Ignores the registry, which may be a mirror."""
-    *_, maker, name = f"library/{image.partition('@')[0]}".split("/")
-    is_registry = "." in maker or ":" in maker or maker == "localhost"
-    return "library" if is_registry else maker, name.partition(":")[0]
+    *_, publisher, name = f"library/{image.partition('@')[0]}".split("/")
+    is_registry = "." in publisher or ":" in publisher or publisher == "localhost"
+    return "library" if is_registry else publisher, name.partition(":")[0]
 
 
 def has_dump(hooks: BackupHooks) -> bool:
@@ -308,8 +308,8 @@ def with_commands(hooks: BackupHooks, container: ContainerSpec, volume_path: str
     if (recipe := RECIPES.get(hooks.recipe)) is None:
         return filled
     environment = {"FAIRWAY_VOLUME": volume_path, "FAIRWAY_MOUNTS": "\n".join(_mounts_within(container, volume_path))}
-    words = [word for arg in container.command.values for word in (arg.split() if arg.startswith("--") else [arg])]
-    for option, value in itertools.pairwise(words):
+    arguments = [word for arg in container.command.values for word in (arg.split() if arg.startswith("--") else [arg])]
+    for option, value in itertools.pairwise(arguments):
         if option in ("--port", "--requirepass"):
             environment[f"FAIRWAY_{option[2:].upper()}"] = value
 
@@ -328,6 +328,10 @@ def _mounts_within(container: ContainerSpec, volume_path: str) -> list[str]:
 
     Their content is not part of the volume, so a load must not change it.
     """
-    top = PurePosixPath(volume_path)
+    volume_root = PurePosixPath(volume_path)
     targets = (PurePosixPath(mount.target) for mount in container.mounts)
-    return [glob.escape(str(path.relative_to(top))).replace("\\", "\\\\") for path in targets if top in path.parents]
+    return [
+        glob.escape(str(path.relative_to(volume_root))).replace("\\", "\\\\")
+        for path in targets
+        if volume_root in path.parents
+    ]

@@ -187,11 +187,11 @@ BACKUP_HOOKS = Field(
 
 def describe_restore(run: BackupRun) -> str:
     """Describes a successful restore or drill."""
-    took = duration_text(max(run.result.finished_unix_ms - run.started_unix_ms, 1000) // 1000 * 1000)
-    started = ", and its service worked on it" * run.staged
+    duration = duration_text(max(run.result.finished_unix_ms - run.started_unix_ms, 1000) // 1000 * 1000)
+    service_outcome = ", and its service worked on it" * run.staged
     if run.result.unchecked:
-        started = ", and its service started on it; no health check or `check` command shows whether it works"
-    return f"backup {run.restore.id[:ID_CHARACTERS]} was restored in {took}{started}"
+        service_outcome = ", and its service started on it; no health check or `check` command shows whether it works"
+    return f"backup {run.restore.id[:ID_CHARACTERS]} was restored in {duration}{service_outcome}"
 
 
 RECOVERY_KEYS = "recipe, exclude, check and timeout of backups"

@@ -19,7 +19,7 @@ from spec.volumes.remotes import remote_problem
 from spec.volumes.storage import BLOCK
 
 MOUNTS_MAX = 256  # per service
-FILES_MAX = 100  # secrets and configs of one service
+FILES_MAX = 100  # secrets and configs per service
 TMPFS_BYTES_MIN = 4096
 PATH_CHARACTERS_MAX = 4096
 _TMPFS_MODE_MAX = 0o7777
@@ -50,20 +50,20 @@ def target_path(text: str) -> str:
     return path
 
 
-def _volumes(value: Any, container: Any, at: KeyPath) -> None:
+def _read_volumes(value: Any, container: Any, at: KeyPath) -> None:
     for place, entry in elements(value, at):
-        mount = _mount(entry, place) if isinstance(entry, dict) else None
+        mount = _parse_mount(entry, place) if isinstance(entry, dict) else None
         if mount is not None:
             added = _add(mount, container, place)
             if added is not None and added.kind == objects.Mount.KIND_BIND:
                 at.findings.binds.append((place.path, added))
 
 
-def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
+def _parse_mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
     kind = text_of(value.get("type")) or "volume"
     if kind not in KINDS:
-        why = f" ({_OTHER_KINDS[kind]})" if kind in _OTHER_KINDS else ""
-        at["type"].refuse(f"{kind!r} is not supported by Fairway{why}; use volume, bind or tmpfs")
+        hint = f" ({_OTHER_KINDS[kind]})" if kind in _OTHER_KINDS else ""
+        at["type"].refuse(f"{kind!r} is not supported by Fairway{hint}; use volume, bind or tmpfs")
         return None
     mount = objects.Mount(kind=KINDS[kind], source=text_of(value.get("source")))
     try:
@@ -80,9 +80,9 @@ def _mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
     )
     options = entries(value.get(kind), at[kind])
     _OPTIONS[kind](options, mount, at[kind])
-    for other in KINDS.keys() - {kind}:
-        if set(value.get(other) or ()) - {"selinux"}:  # Compose puts `selinux` under `bind` even for volumes
-            at[other].refuse(f"belongs to type {other}, not {kind}")
+    for other_kind in KINDS.keys() - {kind}:
+        if set(value.get(other_kind) or ()) - {"selinux"}:  # Compose puts `selinux` under `bind` even for volumes
+            at[other_kind].refuse(f"belongs to type {other_kind}, not {kind}")
     return mount
 
 
@@ -115,12 +115,12 @@ def _tmpfs_options(options: Any, mount: objects.Mount, at: KeyPath) -> None:
         if options.get("size"):
             mount.tmpfs_size_bytes = values.size_bytes(text_of(options["size"]))
         if options.get("mode"):
-            mount.tmpfs_mode = _mode(options["mode"], _TMPFS_MODE_MAX)
+            mount.tmpfs_mode = _parse_mode(options["mode"], _TMPFS_MODE_MAX)
     except ValueError as error:
         at.refuse(str(error))
 
 
-def _mode(value: Any, high: int) -> int:
+def _parse_mode(value: Any, high: int) -> int:
     """Parses a file mode from a number or a string of octal digits. Raises ValueError."""
     text = text_of(value).strip()
     try:
@@ -135,15 +135,15 @@ def _mode(value: Any, high: int) -> int:
 _OPTIONS = {"volume": _volume_options, "bind": _bind_options, "tmpfs": _tmpfs_options}
 
 
-def _check_known_keys(options: Any, known: set[str], hints: dict[str, str], at: KeyPath) -> None:
-    for key in options.keys() - known:
+def _check_known_keys(options: Any, known_keys: set[str], hints: dict[str, str], at: KeyPath) -> None:
+    for key in options.keys() - known_keys:
         if key == EXTENSION:
             at[key].warn("has no effect on a mount; it belongs to the volume, under the top-level `volumes`")
         elif not key.startswith("x-"):
             at[key].refuse("is not supported by Fairway" + (f" ({hints[key]})" if key in hints else ""))
 
 
-def _tmpfs(value: Any, container: Any, at: KeyPath) -> None:
+def _read_tmpfs(value: Any, container: Any, at: KeyPath) -> None:
     """Reads tmpfs mounts of the form PATH or PATH:size=64m,mode=1777."""
     for place, entry in elements(value, at, single=True):
         target, _, options = text_of(entry).partition(":")
@@ -164,7 +164,7 @@ def tmpfs_option(mount: objects.Mount, option: str) -> None:
     if name == "size":
         mount.tmpfs_size_bytes = values.size_bytes(value)
     elif name == "mode":
-        mount.tmpfs_mode = _mode(value, _TMPFS_MODE_MAX)
+        mount.tmpfs_mode = _parse_mode(value, _TMPFS_MODE_MAX)
     elif name == "ro":
         mount.read_only = True
     elif name != "rw":
@@ -173,7 +173,7 @@ def tmpfs_option(mount: objects.Mount, option: str) -> None:
 
 def _add(mount: objects.Mount, container: Any, at: KeyPath) -> objects.Mount | None:
     within_limit = len(container.mounts) <= MOUNTS_MAX  # otherwise `_check_mounts` rejects the whole list
-    if within_limit and any(known.target == mount.target for known in container.mounts):
+    if within_limit and any(existing.target == mount.target for existing in container.mounts):
         at.refuse(f"has two mounts at {mount.target}")
         return None
     at.became("volumes", len(container.mounts))
@@ -201,19 +201,19 @@ def format_mount(mount: objects.Mount) -> str:
 
 class Mounts(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        was, now = ({format_mount(mount) for mount in side or ()} for side in (old, new))
-        reasons = [f"{label} {mount} removed" for mount in sorted(was - now)]
-        reasons += [f"{label} {mount} added" for mount in sorted(now - was)]
+        old_texts, new_texts = ({format_mount(mount) for mount in mounts or ()} for mounts in (old, new))
+        reasons = [f"{label} {mount} removed" for mount in sorted(old_texts - new_texts)]
+        reasons += [f"{label} {mount} added" for mount in sorted(new_texts - old_texts)]
         return reasons + _shipped_changes(old or (), new or ()) or [f"{label}s changed"]
 
 
 def _shipped_changes(old: Any, new: Any) -> list[str]:
     """Returns a line such as "./conf changed" for each existing mount whose project files have changed."""
-    known = {mount.target: mount.shipped.digest for mount in old if mount.HasField("shipped")}
+    old_digests = {mount.target: mount.shipped.digest for mount in old if mount.HasField("shipped")}
     return [
         f"{mount.shipped.source} changed"
         for mount in new
-        if mount.HasField("shipped") and known.get(mount.target, mount.shipped.digest) != mount.shipped.digest
+        if mount.HasField("shipped") and old_digests.get(mount.target, mount.shipped.digest) != mount.shipped.digest
     ]
 
 
@@ -253,10 +253,10 @@ def _check_mounts(value: Any, at: KeyPath) -> None:
 
 def _shipped_problem(mount: objects.Mount) -> str:
     """Returns what is wrong with the project files that are mounted or that seed a volume, or ""."""
-    shipped = mount.kind == objects.Mount.KIND_SHIPPED
+    is_shipped = mount.kind == objects.Mount.KIND_SHIPPED
     if not mount.HasField("shipped"):
-        return "names no files of its project" if shipped else ""
-    if not shipped and (mount.kind != objects.Mount.KIND_VOLUME or not mount.source):
+        return "names no files of its project" if is_shipped else ""
+    if not is_shipped and (mount.kind != objects.Mount.KIND_VOLUME or not mount.source):
         return "has files of its project, and is no volume with a name"
     if not is_digest(mount.shipped.digest):
         return f"has files with the digest {mount.shipped.digest!r}, which is none"
@@ -283,7 +283,7 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
                     if settings.get(name) is not None:
                         setattr(file, name, Integer(0, _ID_MAX).parse(settings[name]))
                 if settings.get("mode") is not None:
-                    file.mode = _mode(settings["mode"], _FILE_MODE_MAX)
+                    file.mode = _parse_mode(settings["mode"], _FILE_MODE_MAX)
             except ValueError as error:
                 place.refuse(str(error))
             spec.container.files.append(file)
@@ -301,30 +301,32 @@ class Files(Custom):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         """Describes changes of version, location, owner and mode, such as `secret key: version 1 -> 2`."""
         reasons = []
-        known = {(file.kind, file.name, _place(file)): file for file in old or ()}
+        old_files = {(file.kind, file.name, _destination(file)): file for file in old or ()}
         for file in new or ():
-            before = known.pop((file.kind, file.name, _place(file)), None)
-            word = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
+            before = old_files.pop((file.kind, file.name, _destination(file)), None)
+            file_label = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
             if before is None:
-                reasons.append(f"{word} added at {_place(file)}")
+                reasons.append(f"{file_label} added at {_destination(file)}")
             elif before.version != file.version:
-                reasons.append(f"{word}: version {before.version} -> {file.version}")
+                reasons.append(f"{file_label}: version {before.version} -> {file.version}")
             elif before.file_id != file.file_id:
-                reasons.append(f"{word} was created again")
+                reasons.append(f"{file_label} was created again")
             elif before != file:
-                reasons.append(f"{word}: {f'the rest of {_place(file)}' if file.variable else 'owner or mode'} changed")
+                reasons.append(
+                    f"{file_label}: {f'the rest of {_destination(file)}' if file.variable else 'owner or mode'} changed"
+                )
         removed = [
-            f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name} removed from {_place(file)}"
-            for file in known.values()
+            f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name} removed from {_destination(file)}"
+            for file in old_files.values()
         ]
         return reasons + removed
 
 
-def _place(file: objects.FileMount) -> str:
+def _destination(file: objects.FileMount) -> str:
     return f"${file.variable}" if file.variable else file.target
 
 
-def _of_file(at: KeyPath, file: objects.FileMount) -> KeyPath:
+def _key_path_of(at: KeyPath, file: objects.FileMount) -> KeyPath:
     """Returns the key path for the file's problems. `at` points at `secrets`, even for a config."""
     return KeyPath(at.findings, (*at.path[:-1], "configs")) if file.kind == objects.FILE_KIND_CONFIG else at
 
@@ -336,18 +338,18 @@ def _check_files(value: Any, at: KeyPath) -> None:
     targets = set()
     secrets_at = at
     for file in value:
-        what = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
-        at = _of_file(secrets_at, file)
+        file_label = f"{FILE_KIND_NAMES.get(file.kind, 'file')} {file.name}"
+        at = _key_path_of(secrets_at, file)
         if file.kind not in FILE_KIND_NAMES or not file.name:
             at.refuse("has a file that is neither a secret nor a config")
         elif file.variable:
             continue  # see spec/secret_variables.py
         elif not file.target.startswith("/") or "\0" in file.target or file.target.endswith("/"):
-            at.refuse(f"the target {file.target!r} of {what} is not the absolute path of a file")
+            at.refuse(f"the target {file.target!r} of {file_label} is not the absolute path of a file")
         elif file.target in targets:
             at.refuse(f"has two mounts at {file.target}")
         elif max(file.uid, file.gid) > _ID_MAX or file.mode > _FILE_MODE_MAX:
-            at.refuse(f"the owner or mode of {what} is not one that a file can have")
+            at.refuse(f"the owner or mode of {file_label} is not one that a file can have")
         targets.add(file.target)
 
 
@@ -356,7 +358,7 @@ def _check_targets(context: Any, at: KeyPath) -> None:
     mounted = {mount.target for mount in context.spec.container.mounts}
     for file in context.spec.container.files:
         if file.target in mounted:
-            _of_file(at, file).refuse(f"has two mounts at {file.target}")
+            _key_path_of(at, file).refuse(f"has two mounts at {file.target}")
 
 
 def _check_volume_names(context: Any, at: KeyPath) -> None:
@@ -364,12 +366,12 @@ def _check_volume_names(context: Any, at: KeyPath) -> None:
         if mount.kind == objects.Mount.KIND_VOLUME and mount.source and mount.source not in context.app.volumes:
             at.refuse(f"names the volume {mount.source!r}, which the file does not define under volumes")
         elif mount.kind == objects.Mount.KIND_VOLUME and mount.source:
-            device = context.app.volumes[mount.source].storage.driver == BLOCK
-            if device and (mount.subpath or not mount.target.startswith("/dev/")):
+            is_device = context.app.volumes[mount.source].storage.driver == BLOCK
+            if is_device and (mount.subpath or not mount.target.startswith("/dev/")):
                 at.refuse(f"the volume {mount.source!r} is a device; mount it below /dev, without a subpath")
 
 
-_MOUNT: Schema = {
+_MOUNT_SCHEMA: Schema = {
     "type": "object",
     "properties": {
         "type": word_of([*KINDS]),
@@ -393,7 +395,7 @@ _MOUNT: Schema = {
     "patternProperties": {"^x-": {}},
     "additionalProperties": False,
 }
-_FILE: Schema = {
+_FILE_SCHEMA: Schema = {
     "type": "object",
     "properties": {
         "source": {"type": "string"},
@@ -403,13 +405,17 @@ _FILE: Schema = {
     "required": ["source"],
     "additionalProperties": False,
 }
-_FILES: Schema = {"type": "array", "items": {"anyOf": [{"type": "string"}, _FILE]}}
+_FILES_SCHEMA: Schema = {"type": "array", "items": {"anyOf": [{"type": "string"}, _FILE_SCHEMA]}}
 
 MOUNTS = (
     Field(
         "volumes",
         "container.mounts",
-        Mounts(_volumes, _check_mounts, schema={"type": "array", "items": {"anyOf": [{"type": "string"}, _MOUNT]}}),
+        Mounts(
+            _read_volumes,
+            _check_mounts,
+            schema={"type": "array", "items": {"anyOf": [{"type": "string"}, _MOUNT_SCHEMA]}},
+        ),
         "Tasks run where their [named volumes](storage.md) are. Relative paths are [project "
         "files](project-files.md). Host paths need a [permission](permissions.md)",
         label="mount",
@@ -418,21 +424,21 @@ MOUNTS = (
     Field(
         "tmpfs",
         "",
-        Custom(lambda value, spec, at: _tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
+        Custom(lambda value, spec, at: _read_tmpfs(value, spec.container, at), schema={"type": ["string", "array"]}),
         "As in Docker: without `size`, up to half of the host's memory, which counts against the task's limit. `size` "
         "takes no percentage",
     ),
     Field(
         "secrets",
         "",
-        Custom(_file_reader("secrets"), schema=_FILES),
+        Custom(_file_reader("secrets"), schema=_FILES_SCHEMA),
         "See [secrets](secrets.md)",
     ),
     Field(
         "configs",
         "",
-        Custom(_file_reader("configs"), schema=_FILES),
+        Custom(_file_reader("configs"), schema=_FILES_SCHEMA),
         "See [configs](secrets.md)",
     ),
-    Field("secrets", "container.files", Files(), label="file", rule=_check_targets),  # checks both
+    Field("secrets", "container.files", Files(), label="file", rule=_check_targets),  # checks secrets and configs
 )

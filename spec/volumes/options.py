@@ -22,13 +22,13 @@ TMPFS = "tmpfs"
 _KEYS = ("type", "o", "device")
 
 
-def mount_of(given: Mapping[str, str]) -> objects.Mount:
+def mount_of(driver_options: Mapping[str, str]) -> objects.Mount:
     """Returns the mount that `driver_opts` describe, without a target. Raises ValueError."""
-    for key in sorted(given.keys() - {*_KEYS}):
+    for key in sorted(driver_options.keys() - {*_KEYS}):
         raise ValueError(f"has {key!r}, which is not {one_of(_KEYS)}")
-    kind = given.get("type", "")
-    device = given.get("device", "")
-    options = [part.strip() for part in given.get("o", "").split(",") if part.strip()]
+    kind = driver_options.get("type", "")
+    device = driver_options.get("device", "")
+    options = [part.strip() for part in driver_options.get("o", "").split(",") if part.strip()]
     if kind in ("", "none", "bind") and {"bind", "rbind"} & set(options):
         kind = BIND
     if kind not in (BIND, TMPFS, *REMOTE_FILE_SYSTEMS):
@@ -61,14 +61,14 @@ def mount_of(given: Mapping[str, str]) -> objects.Mount:
     return mount
 
 
-def volume_options_problem(given: Mapping[str, str]) -> str:
+def volume_options_problem(driver_options: Mapping[str, str]) -> str:
     """Returns why `driver_opts` are invalid, or "".
 
     Empty options are valid, and mean that Fairway manages the volume.
     """
     try:
-        if given:
-            mount_of(given)
+        if driver_options:
+            mount_of(driver_options)
     except ValueError as error:
         return str(error)
     return ""
@@ -87,31 +87,31 @@ def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
     if not replacements:
         return app
     settled = deepcopy(app)
-    users = dict.fromkeys(replacements, 0)
+    use_counts = dict.fromkeys(replacements, 0)
     for service in sorted(settled.services):
         for index, mount in enumerate(settled.services[service].container.mounts):
             if mount.kind != objects.Mount.KIND_VOLUME or mount.source not in replacements:
                 continue
-            users[mount.source] += 1
+            use_counts[mount.source] += 1
             in_memory = replacements[mount.source].kind == objects.Mount.KIND_TMPFS
             if in_memory and mount.subpath:
                 at["services"][service]["volumes"][index].refuse("has a subpath, but a tmpfs starts empty")
             _replace(mount, replacements[mount.source])
     for name, mount in replacements.items():
-        if mount.kind == objects.Mount.KIND_TMPFS and users[name] > 1:
+        if mount.kind == objects.Mount.KIND_TMPFS and use_counts[name] > 1:
             at["volumes"][name].refuse("is a tmpfs, which cannot be shared; mount a tmpfs in each service")
         del settled.volumes[name]
     return settled
 
 
-def _replace(mount: objects.Mount, other: objects.Mount) -> None:
+def _replace(mount: objects.Mount, replacement: objects.Mount) -> None:
     target = mount.target
     subpath = mount.subpath
-    read_only = mount.read_only or other.read_only
-    mount.CopyFrom(other)
+    read_only = mount.read_only or replacement.read_only
+    mount.CopyFrom(replacement)
     mount.target = target
     mount.read_only = read_only
-    if subpath and other.source:
-        mount.source = f"{other.source.rstrip('/')}/{subpath}"
-        if (source := read_options(other.source, other.options).source) != other.source:
-            mount.options[:] = with_option(other.options, f"source={source.rstrip('/')}/{subpath}")
+    if subpath and replacement.source:
+        mount.source = f"{replacement.source.rstrip('/')}/{subpath}"
+        if (source := read_options(replacement.source, replacement.options).source) != replacement.source:
+            mount.options[:] = with_option(replacement.options, f"source={source.rstrip('/')}/{subpath}")

@@ -1,4 +1,4 @@
-"""Sorts a network volume's fstab-style options into flags, source and options for the file system client. Pure.
+"""Sorts a network volume's fstab-style options into flags, source and options for the file system client.
 
 The kernel gets only what this module returns. A mount is therefore the same on every version of Linux, although
 versions differ in how they read `source`, `sep` and `unc`.
@@ -27,9 +27,9 @@ FLAGS = {
     "strictatime": 0x1000000,
     "lazytime": 0x2000000,
 }
-SHARE_OPTIONS = ("unc", "path", "target")  # of SMB; Linux ignores or refuses them
-FOLDER_OPTION = "prefixpath"  # likewise
-# Each clears an earlier flag.
+SHARE_OPTIONS = ("unc", "path", "target")  # SMB options that name a share; Linux ignores or refuses them
+FOLDER_OPTION = "prefixpath"  # the SMB option that names a folder; Linux ignores or refuses it too
+# Maps an option to the earlier flag that it clears.
 _OPPOSITES = {
     "exec": "noexec",
     "async": "sync",

@@ -1,4 +1,4 @@
-"""Determines which servers and which folder a network mount reaches. Pure.
+"""Determines which servers and which folder a network mount reaches.
 
 Permissions are granted for these, so this module must parse sources and options exactly as the file system client does.
 """
@@ -57,20 +57,20 @@ PROTOCOLS = {
 def split_source(file_system: str, source: str) -> tuple[list[tuple[str, str]], str]:
     """Splits a source into a list of (server, ":PORT" or "") and the path. Raises ValueError."""
     protocol = PROTOCOLS[file_system]
-    found = re.fullmatch(protocol.source, source.replace("\\", "/") if protocol is SMB else source)
-    if not found or "\0" in source or ".." in found[2].split("/"):
+    match = re.fullmatch(protocol.source, source.replace("\\", "/") if protocol is SMB else source)
+    if not match or "\0" in source or ".." in match[2].split("/"):
         raise ValueError(f"has the device {source!r}; {file_system} needs {protocol.form}, without '..'")
-    servers = re.findall(rf"({_HOST})(:[0-9]+)?", found[1]) if file_system == CEPH else [(found[1], "")]
-    return [(host.strip("[]"), port) for host, port in servers], posixpath.normpath(f"/{found[2].lstrip('/')}")
+    servers = re.findall(rf"({_HOST})(:[0-9]+)?", match[1]) if file_system == CEPH else [(match[1], "")]
+    return [(host.strip("[]"), port) for host, port in servers], posixpath.normpath(f"/{match[2].lstrip('/')}")
 
 
 def servers_in(options: Iterable[str], names: tuple[str, ...]) -> list[str]:
     """Returns the servers given by the options in `names`."""
-    found: list[str] = []
+    servers: list[str] = []
     for name, _, value in (option.partition("=") for option in options):
         if name in names:
-            found += value.split(":") if name == GLUSTER_BACKUPS else [value]
-    return found
+            servers += value.split(":") if name == GLUSTER_BACKUPS else [value]
+    return servers
 
 
 def remote_names(mount: Mount) -> list[str]:
@@ -79,7 +79,7 @@ def remote_names(mount: Mount) -> list[str]:
     As with paths, a permission for a prefix covers everything below it.
     """
     try:
-        return _names(mount.file_system, read_options(mount.source, mount.options))
+        return _urls(mount.file_system, read_options(mount.source, mount.options))
     except ValueError:  # no host mounts it
         return [f"{mount.file_system}://"]
 
@@ -88,7 +88,7 @@ def remote_problem(mount: Mount) -> str:
     """Returns why the mount is invalid or could reach more than its `remote_names`, or ""."""
     options = read_options(mount.source, mount.options)
     try:
-        _names(mount.file_system, options)
+        _urls(mount.file_system, options)
     except ValueError as error:
         return str(error)
     problems = [text_problem(mount.options)]
@@ -110,20 +110,20 @@ def remote_warnings(mount: Mount) -> Iterator[str]:
         yield f"{mount.target} is mounted without {name}, which only mount.cifs reads; use username and password"
 
 
-def _names(file_system: str, options: RemoteOptions) -> list[str]:
+def _urls(file_system: str, options: RemoteOptions) -> list[str]:
     """Returns the URLs of the mounted source and of any shares that ignored options name. Raises ValueError."""
     protocol = PROTOCOLS.get(file_system)
     if protocol is None:
         raise ValueError(f"has the file system {file_system!r}, which is not {one_of(PROTOCOLS)}")
-    found = []
+    urls = []
     for source in [options.source, *(_ignored_shares(options) if protocol is SMB else ())]:
-        named, path = split_source(file_system, source)
-        servers = servers_in(options.client, protocol.instead) or [host for host, _ in named]
+        source_servers, path = split_source(file_system, source)
+        servers = servers_in(options.client, protocol.instead) or [host for host, _ in source_servers]
         for server in servers + servers_in(options.client, protocol.besides):
             if not re.fullmatch(_ADDRESS, server):
                 raise ValueError(f"has the server {server!r}, which is no name or address; write {protocol.form}")
-            found.append(f"{protocol.scheme}://{server}{path}".rstrip("/"))
-    return list(dict.fromkeys(found))
+            urls.append(f"{protocol.scheme}://{server}{path}".rstrip("/"))
+    return list(dict.fromkeys(urls))
 
 
 def _ignored_shares(options: RemoteOptions) -> Iterator[str]:

@@ -112,14 +112,14 @@ def slot_stem(name: str) -> str:
     return stem if slot.isdecimal() else ""
 
 
-def volume_and_slots(named: Volume, volumes: Iterable[Volume]) -> Iterator[Volume]:
-    """Yields `named` and its per-slot volumes, such as `data.2` for `data`, from `volumes`."""
-    if named.HasField("anonymous"):
-        yield named
+def volume_and_slots(parent: Volume, volumes: Iterable[Volume]) -> Iterator[Volume]:
+    """Yields `parent` and its per-slot volumes, such as `data.2` for `data`, from `volumes`."""
+    if parent.HasField("anonymous"):
+        yield parent
         return
     for volume in volumes:
-        is_slot = named.app and (volume.app, slot_stem(volume.meta.name)) == (named.app, named.meta.name)
-        if is_slot or volume.meta.id == named.meta.id:
+        is_slot = parent.app and (volume.app, slot_stem(volume.meta.name)) == (parent.app, parent.meta.name)
+        if is_slot or volume.meta.id == parent.meta.id:
             yield volume
 
 
@@ -135,14 +135,14 @@ def file_system_of(storage: Storage) -> str:
 
 def with_explicit_file_system(storage: Storage) -> Storage:
     """Returns the settings to store, with the file system made explicit so that resizing cannot change it."""
-    found = Storage(file_system=file_system_of(storage))
-    found.MergeFrom(storage)
-    return found
+    explicit = Storage(file_system=file_system_of(storage))
+    explicit.MergeFrom(storage)
+    return explicit
 
 
 def capabilities(storage: Storage) -> DriverCapability:
-    own = DRIVERS[driver_of(storage)].can
-    return own | DriverCapability.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else own
+    base = DRIVERS[driver_of(storage)].can
+    return base | DriverCapability.SNAPSHOT if storage.driver == IMAGE and file_system_of(storage) == BTRFS else base
 
 
 def fails_over(storage: Storage) -> bool:
@@ -170,7 +170,8 @@ def options_of(storage: Storage) -> Iterator[str]:
     """Yields the settings as command-line options."""
     for field in STORAGE.fields:
         value = getattr(storage, field.target)
-        for item in value if isinstance(field.kind, TextList) else filter(None, [value]):
+        items = value if isinstance(field.kind, TextList) else filter(None, [value])
+        for item in items:
             if isinstance(field.kind, Size):
                 item = next(f"{item >> bits}{unit}" for unit, bits in _SIZE_UNITS if not item % (1 << bits))
             elif isinstance(field.kind, Duration):
@@ -186,11 +187,13 @@ def check_together(storage: Storage, at: KeyPath) -> None:
         at.refuse(f"the driver must be {one_of(DRIVERS)}")
         return
     for field in STORAGE.fields:
-        given = bool(getattr(storage, field.target))
-        if given and field.key not in kind.takes + kind.needs:
-            supporting = (other for other, driver in DRIVERS.items() if field.key in driver.takes + driver.needs)
-            at[field.key].refuse(f"does not apply to the driver {name}; use the driver {one_of(supporting)}")
-        elif not given and field.key in kind.needs:
+        is_set = bool(getattr(storage, field.target))
+        if is_set and field.key not in kind.takes + kind.needs:
+            supporting_drivers = (
+                other for other, driver in DRIVERS.items() if field.key in driver.takes + driver.needs
+            )
+            at[field.key].refuse(f"does not apply to the driver {name}; use the driver {one_of(supporting_drivers)}")
+        elif not is_set and field.key in kind.needs:
             at[field.key].refuse(f"is missing: the driver {name} needs it")
     if storage.parameters and name != CSI:
         at.refuse(f"has parameters, which only the driver {CSI} takes")
@@ -204,18 +207,18 @@ def check_together(storage: Storage, at: KeyPath) -> None:
             at[key].refuse("has no effect without copies")
 
 
-def take_driver_options(given: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
+def take_driver_options(driver_options: MutableMapping[str, str], storage: Storage, at: KeyPath) -> None:
     """Moves `driver_opts` into `storage`, except those that describe a mount (spec/volumes/options.py)."""
     if driver_of(storage) in (LOCAL, SHARED):
         return
     if storage.driver == CSI:
-        storage.parameters.update(given)
+        storage.parameters.update(driver_options)
     else:
         for field in STORAGE.fields:
-            if field.key in given and getattr(storage, field.target):
+            if field.key in driver_options and getattr(storage, field.target):
                 at[field.key].refuse("is given twice")
-        STORAGE.read(dict(given), storage, at)
-    given.clear()
+        STORAGE.read(dict(driver_options), storage, at)
+    driver_options.clear()
 
 
 def standalone_problems(storage: Storage) -> list[Problem]:
@@ -260,8 +263,8 @@ def lag_ms(copy: VolumeCopy, now_unix_ms: int) -> int | None:
 def describe_missing(volume: Volume, problem: str = "") -> str:
     """Explains why a task is waiting for the volume."""
     name = full_name(volume)
-    why = problem or volume.problem or SEARCHING
-    return f"waits for volume {name}: {why}; see `fairway volume why {name}`"
+    reason = problem or volume.problem or SEARCHING
+    return f"waits for volume {name}: {reason}; see `fairway volume why {name}`"
 
 
 def format_state(volume: Volume) -> str:
@@ -272,10 +275,10 @@ def format_state(volume: Volume) -> str:
 
 
 def _describe_phase(volume: Volume) -> str:
-    granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
+    is_granted = volume.HasField("claim") and volume.claim.state == Claim.STATE_GRANTED
     copies = [copy for copy in volume.copies if not copy.discard]
-    complete = sum(bool(copy.taken_unix_ms) for copy in copies)
-    failing = [copy.problem for copy in copies if copy.problem]
+    complete_count = sum(bool(copy.taken_unix_ms) for copy in copies)
+    copy_problems = [copy.problem for copy in copies if copy.problem]
     states = (
         (volume.removing, "removing"),
         (volume.problem, volume.problem),
@@ -286,9 +289,9 @@ def _describe_phase(volume: Volume) -> str:
         (volume.HasField("move"), "moving"),
         (volume.HasField("restore") or volume.HasField("refill"), "restoring"),
         (volume.kept_until_unix_ms, "set aside by a failover"),
-        (granted, "opening" if volume.created else "creating"),
+        (is_granted, "opening" if volume.created else "creating"),
         (volume.grow_problem, volume.grow_problem),
-        (failing, f"a copy fails: {''.join(failing[:1])}"),
-        (complete < volume.storage.copies, f"{complete} of {volume.storage.copies} copies"),
+        (copy_problems, f"a copy fails: {''.join(copy_problems[:1])}"),
+        (complete_count < volume.storage.copies, f"{complete_count} of {volume.storage.copies} copies"),
     )
     return next((text for applies, text in states if applies), "")

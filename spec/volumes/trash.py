@@ -17,11 +17,13 @@ from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 DAY_MS = 86_400_000
 KEPT_DAYS = 7
 NEVER_UNIX_MS = 1 << 52
-REMOVAL_CHARACTERS = 8  # of an entry's id, before its dash
-PART_CHARACTERS = 6  # after its dash
+REMOVAL_CHARACTERS = 8  # length of the part of an entry's id before the dash, which identifies the removal
+PART_CHARACTERS = 6  # length of the part after the dash, which identifies the volume
 
 
 class Eviction(enum.IntEnum):
+    """Says how readily an entry is deleted early to free space."""
+
     FIRST = 0  # removed on purpose
     LAST = 1  # evicted only for its own tenant's quota or limit, since nobody asked to remove it
     NEVER = 2
@@ -29,6 +31,8 @@ class Eviction(enum.IntEnum):
 
 @dataclass(frozen=True)
 class Terms:
+    """Says why an entry is in the trash and how long it stays."""
+
     reason: str
     kept_days: int = KEPT_DAYS  # 0: until an operator deletes it
     eviction: Eviction = Eviction.FIRST
@@ -113,7 +117,10 @@ def is_listed(volume: Volume) -> bool:
 
 
 def is_named(volume: Volume) -> bool:
-    """Returns whether it is listed and not anonymous. Only such volumes count for quotas, and hold hosts and apps."""
+    """Returns whether a volume is listed and not anonymous.
+
+    Only such volumes count for quotas, and keep their hosts and apps from being removed.
+    """
     return is_listed(volume) and not volume.HasField("anonymous")
 
 
@@ -161,7 +168,7 @@ def is_evictable(volume: Volume) -> bool:
 
 
 def is_left_behind(volume: Volume) -> bool:
-    """Returns whether its slot has started without these data, and no operator has dealt with that."""
+    """Returns whether the volume's slot has started without its data, and no operator has dealt with that."""
     record = volume.trash
     return record.cause == Trashed.CAUSE_LEFT_BEHIND and not (record.reviewed or record.foreign or volume.removing)
 

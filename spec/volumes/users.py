@@ -1,4 +1,4 @@
-"""Checks that the services of an app suit the volumes that they mount. Pure."""
+"""Checks that the services of an app suit the volumes that they mount."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def backup_problems(app: AppSpec, *, is_shipped: bool) -> Iterator[tuple[str, st
     A missing volume is tolerated until the project's files are shipped, if the service has a bind mount that may become
     one.
     """
-    dumped: dict[str, str] = {}
+    dumping_services: dict[str, str] = {}
     for name, spec in sorted(app.services.items()):
         if not spec.HasField("backup"):
             continue
@@ -60,14 +60,14 @@ def backup_problems(app: AppSpec, *, is_shipped: bool) -> Iterator[tuple[str, st
                 yield name, "has several volumes; say with `volume` which one its dump stands for"
             elif hooks.recipe and not writable[volume]:
                 yield name, f"mounts volume {volume} read-only, so its recipe could not restore it"
-            elif (other := dumped.setdefault(volume, name)) != name:
+            elif (other := dumping_services.setdefault(volume, name)) != name:
                 yield name, f"has a dump of volume {volume}, as services.{other} does"
 
 
 def _writable(spec: objects.ServiceSpec) -> dict[str, bool]:
-    """Returns for each named volume of a service whether it may write to it."""
-    found: dict[str, bool] = {}
+    """Maps each named volume of a service to whether the service may write to it."""
+    is_writable: dict[str, bool] = {}
     for mount in spec.container.mounts:
         if mount.kind == objects.Mount.KIND_VOLUME and mount.source:
-            found[mount.source] = found.get(mount.source) or not mount.read_only
-    return found
+            is_writable[mount.source] = is_writable.get(mount.source) or not mount.read_only
+    return is_writable
