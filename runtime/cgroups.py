@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 CGROUP_FOLDER = Path("/sys/fs/cgroup")
 ONLINE_CORES = Path("/sys/devices/system/cpu/online")
 NEEDED_CONTROLLERS = ("cpu", "memory", "pids")
-_SUMMING = threading.Lock()  # keeps a stale sum from being written last
+_MEMORY_LOW_LOCK = threading.Lock()  # keeps a stale sum from being written last
 _READ_BYTES = 1 << 16
 
 Read = Callable[[str], str]  # reads a cgroup file by name; returns "" if it is missing
@@ -82,12 +82,12 @@ class Groups:
 
     def remove(self, container_id: str) -> bool:
         """Kills any remaining processes and removes the container's cgroups. Returns whether all are gone."""
-        clean = True
+        all_removed = True
         for folder in self.of(container_id):
             # Remove children first. runc also removes groups, so some may be gone already.
             for group, _, _ in os.walk(folder, topdown=False):
-                clean &= _remove_one(Path(group))
-        return clean
+                all_removed &= _remove_group(Path(group))
+        return all_removed
 
     def protects_memory(self) -> bool:
         return _protected_bytes(CGROUP_FOLDER / self.parent.strip("/")) > 0
@@ -100,7 +100,7 @@ class Groups:
         parent = CGROUP_FOLDER / self.parent.strip("/")
         if self.host.version != "v2" or not (parent / "memory.low").exists():
             return
-        with _SUMMING:
+        with _MEMORY_LOW_LOCK:
             try:
                 total = sum(_protected_bytes(group) for group in parent.iterdir() if group.is_dir())
                 (parent / "memory.low").write_text(str(total))
@@ -140,9 +140,9 @@ def detect(folder: Path = CGROUP_FOLDER) -> CgroupHost:
         # The root has no memory.swap.*: swap accounting shows in any group below it.
         swap = any(folder.glob("*/memory.swap.max"))
         return CgroupHost("v2", (*controllers, "devices", "freezer"), swap, _cores())
-    present = tuple(sorted(path.name for path in folder.iterdir() if (path / "cgroup.procs").exists()))
+    hierarchies = tuple(sorted(path.name for path in folder.iterdir() if (path / "cgroup.procs").exists()))
     swap = (folder / "memory" / "memory.memsw.limit_in_bytes").exists()
-    return CgroupHost("v1", tuple(name for name in present if name not in ("systemd", "unified")), swap, _cores())
+    return CgroupHost("v1", tuple(name for name in hierarchies if name not in ("systemd", "unified")), swap, _cores())
 
 
 def _cores() -> str:
@@ -161,7 +161,7 @@ def container_folders(host: CgroupHost, parent: str, container_id: str) -> list[
     return [hierarchy / relative for hierarchy in hierarchies]
 
 
-def _remove_one(group: Path) -> bool:
+def _remove_group(group: Path) -> bool:
     try:
         for line in (group / "cgroup.procs").read_text().split():
             os.kill(int(line), signal.SIGKILL)
@@ -179,8 +179,8 @@ def _remove_one(group: Path) -> bool:
 def process_ids(folders: Iterable[Path]) -> list[int]:
     """Returns the sorted PIDs in a container's cgroups, including child groups."""
     for folder in folders:
-        if found := {process_id for _, members in _members(folder) for process_id in members}:
-            return sorted(found)
+        if pids := {process_id for _, members in _members(folder) for process_id in members}:
+            return sorted(pids)
     return []
 
 
@@ -199,15 +199,15 @@ def init_pid(folders: Iterable[Path]) -> int:
 
     Ignores host processes that joined the cgroups, such as those of a chaos experiment.
     """
-    found: list[tuple[int, bool, int]] = []
+    candidates: list[tuple[int, bool, int]] = []
     for process_id in process_ids(folders):
         with suppress(OSError):
             status = Path(f"/proc/{process_id}/status").read_text(errors="replace")
-            numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
-            inside = len(numbers) > 1 or not Path(f"/proc/{process_id}/ns/mnt").samefile("/proc/self/ns/mnt")
-            if inside and (started := start_time(process_id)):
-                found.append((started, numbers[1:] != ["1"], process_id))  # PID 1 wins a tie
-    return min(found)[2] if found else 0
+            ns_pids = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()[1:]
+            in_container = len(ns_pids) > 1 or not Path(f"/proc/{process_id}/ns/mnt").samefile("/proc/self/ns/mnt")
+            if in_container and (start_ticks := start_time(process_id)):
+                candidates.append((start_ticks, ns_pids[1:] != ["1"], process_id))  # PID 1 wins a tie
+    return min(candidates)[2] if candidates else 0
 
 
 _START_TIME = 19  # index among the fields after the name in proc_pid_stat(5)

@@ -114,12 +114,14 @@ def from_status(method: str, status: grpc.StatusCode | None, details: str) -> Ru
 
 
 def _without_arguments(message: str) -> str:
-    """Cuts a command that was written as one word down to its program. Viewers read the message, and the arguments may
-    hold a password."""
-    if (found := _COMMAND_IN_ONE_WORD.search(message)) is None:
+    """Removes the arguments from a command line that was mistakenly given as the program's name.
+
+    Accounts with the viewer role can read the message, and the arguments may hold a password.
+    """
+    if (match := _COMMAND_IN_ONE_WORD.search(message)) is None:
         return message
     reason = next((phrase for phrase in _NOT_EXECUTABLE if phrase in message), "executable file not found")
-    return f'exec: "{found[1]} ...": {reason}; in a list, the program and each argument need an item of their own'
+    return f'exec: "{match[1]} ...": {reason}; in a list, the program and each argument need an item of their own'
 
 
 def readable_runc_message(details: str) -> str:

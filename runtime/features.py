@@ -51,8 +51,8 @@ def bounding_capabilities() -> tuple[str, ...]:
 
 def has_recursive_read_only() -> bool:
     """Returns whether the kernel has recursive read-only mounts (mount_setattr(2), Linux 5.12)."""
-    found = re.match(r"(\d+)\.(\d+)", platform.release())
-    return found is not None and tuple(map(int, found.groups())) >= (5, 12)
+    match = re.match(r"(\d+)\.(\d+)", platform.release())
+    return match is not None and tuple(map(int, match.groups())) >= (5, 12)
 
 
 def has_seccomp() -> bool:
@@ -72,23 +72,23 @@ def ulimits_max(containerd_socket: Path) -> dict[str, int]:
 
     fs.nr_open caps open files. If the host is itself a container, containerd's limits cap everything.
     """
-    found = {"nofile": int(Path("/proc/sys/fs/nr_open").read_text())}
+    limits = {"nofile": int(Path("/proc/sys/fs/nr_open").read_text())}
     if _can_raise_limits():
-        return found
+        return limits
     for process_id in {0, _listening_process(containerd_socket)}:
         for name in ULIMITS:
             with suppress(AttributeError, OSError):  # Python lacks some limits; containerd may have ended
                 hard = resource.prlimit(process_id, getattr(resource, f"RLIMIT_{name.upper()}"))[1]
                 if hard != resource.RLIM_INFINITY:
-                    found[name] = min(hard, found.get(name, hard))
-    return found
+                    limits[name] = min(hard, limits.get(name, hard))
+    return limits
 
 
 def _can_raise_limits() -> bool:
     """Checks for CAP_SYS_RESOURCE, which counts only in the initial user namespace (getrlimit(2))."""
     id_map = Path("/proc/self/uid_map")
-    in_first = not id_map.exists() or id_map.read_text().split() == ["0", "0", str(2**32 - 1)]
-    return in_first and "CAP_SYS_RESOURCE" in bounding_capabilities()
+    in_initial_namespace = not id_map.exists() or id_map.read_text().split() == ["0", "0", str(2**32 - 1)]
+    return in_initial_namespace and "CAP_SYS_RESOURCE" in bounding_capabilities()
 
 
 def _listening_process(path: Path) -> int:
@@ -114,11 +114,11 @@ def missing_optional_features(user_ids_first: int, images: Path) -> tuple[str, .
 
     Blocks on the first call. `images` is a folder on the file system that holds images and volumes.
     """
-    found = [] if has_apparmor() else [APPARMOR]
+    missing = [] if has_apparmor() else [APPARMOR]
     if problem := user_namespaces.check(user_ids_first, images):
         log.info("containers cannot have user namespaces here: %s", problem)
-        found.append(USER_NAMESPACES)
-    return tuple(found)
+        missing.append(USER_NAMESPACES)
+    return tuple(missing)
 
 
 def missing_controllers() -> list[str]:
@@ -142,25 +142,25 @@ def _check(containerd_version: str) -> list[str]:
     if not has_seccomp():
         missing.append("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)")
     missing += missing_controllers()
-    missing += _program("containerd", CONTAINERD_VERSION_MIN, containerd_version)
-    missing += _program("runc", RUNC_VERSION_MIN)
-    missing += _program("containerd-shim-runc-v2", None)
+    missing += _check_program("containerd", CONTAINERD_VERSION_MIN, containerd_version)
+    missing += _check_program("runc", RUNC_VERSION_MIN)
+    missing += _check_program("containerd-shim-runc-v2", None)
     return missing
 
 
-def _program(name: str, least: tuple[int, int] | None, known: str = "") -> list[str]:
-    if shutil.which(name) is None and not known:
+def _check_program(name: str, version_min: tuple[int, int] | None, known_version: str = "") -> list[str]:
+    if shutil.which(name) is None and not known_version:
         return [f"the program {name} is not installed"]
-    if least is None:
+    if version_min is None:
         return []
     try:
-        text = known or _command_output([name, "--version"])
+        text = known_version or _command_output([name, "--version"])
     except (OSError, subprocess.SubprocessError) as error:
         return [f"the program {name} does not run: {error}"]
-    found = re.search(r"(\d+)\.(\d+)", text)
-    if found is None or (int(found[1]), int(found[2])) < least:
-        wanted = ".".join(str(number) for number in least)
-        return [f"{name} is {text.splitlines()[0] if text else 'of an unknown version'}; {wanted} is needed"]
+    match = re.search(r"(\d+)\.(\d+)", text)
+    if match is None or (int(match[1]), int(match[2])) < version_min:
+        required_version = ".".join(str(number) for number in version_min)
+        return [f"{name} is {text.splitlines()[0] if text else 'of an unknown version'}; {required_version} is needed"]
     return []
 
 

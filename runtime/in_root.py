@@ -7,7 +7,7 @@ import errno
 import os
 
 SYS_OPENAT2 = 437  # the same on every architecture
-RESOLVE_NO_MAGICLINKS = 0x02  # linux/openat2.h: /proc/PID/root and the like lead nowhere
+RESOLVE_NO_MAGICLINKS = 0x02  # linux/openat2.h: do not follow links such as /proc/PID/root
 TRIES_MAX = 100
 RESOLVE_IN_ROOT = 0x10  # links are followed as if the folder were /
 
@@ -25,11 +25,11 @@ def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
     """Opens `path` within `root` and returns a close-on-exec descriptor. Raises OSError that names `path`."""
     how = _OpenHow(flags | os.O_CLOEXEC, mode, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS)
     for tries_left in reversed(range(TRIES_MAX)):
-        found = _syscall(SYS_OPENAT2, root, os.fsencode(path or "/"), ctypes.byref(how), ctypes.sizeof(how))
-        if found >= 0:
-            return int(found)
-        number = ctypes.get_errno()
+        descriptor = _syscall(SYS_OPENAT2, root, os.fsencode(path or "/"), ctypes.byref(how), ctypes.sizeof(how))
+        if descriptor >= 0:
+            return int(descriptor)
+        error_number = ctypes.get_errno()
         # EAGAIN means that a rename raced with resolving "..", so the kernel cannot rule out an escape.
-        if number not in (errno.EINTR, errno.EAGAIN) or tries_left == 0:
-            raise OSError(number, os.strerror(number), path)
+        if error_number not in (errno.EINTR, errno.EAGAIN) or tries_left == 0:
+            raise OSError(error_number, os.strerror(error_number), path)
     raise AssertionError("the last try returns or raises")

@@ -12,7 +12,7 @@ from proto import objects_pb2
 
 ContainerState = Literal["created", "running", "stopped", "paused"]
 
-# Exit code of a container whose end nobody saw (the host lost power, its shim was killed).
+# The exit code of a container whose exit was not observed, because the host lost power or its shim was killed.
 EXIT_CODE_UNKNOWN = 255
 
 
@@ -20,7 +20,7 @@ EXIT_CODE_UNKNOWN = 255
 class RuntimeSettings:
     """Holds the runtime's paths, defaults and limits."""
 
-    socket: Path  # containerd's; at most 107 bytes long
+    socket: Path  # containerd's socket path; at most 107 bytes long
     runc_root: Path  # runc's state; must not be shared with another daemon
     log_folder: Path  # logs of tasks: log_folder/<task id>/<number>.log
     run_folder: Path  # FIFOs and other things that need not survive a reboot
@@ -34,7 +34,7 @@ class RuntimeSettings:
     user_ids_first: int = 0  # first host ID for user namespaces (runtime/oci/user_namespaces.py); 0 disables them
     runtimes: tuple[str, ...] = ()  # allowed in addition to runc (runtime/containerd/runtimes.py)
     allowed_devices: tuple[Path, ...] = ()  # host devices that containers may use; a folder allows all inside it
-    cdi_folders: tuple[Path, ...] = (Path("/etc/cdi"), Path("/var/run/cdi"))  # of CDI specifications; the last wins
+    cdi_folders: tuple[Path, ...] = (Path("/etc/cdi"), Path("/var/run/cdi"))  # CDI specifications; the last wins
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,7 @@ class BindMount:
     source: Path
     target: str  # absolute path in the container
     read_only: bool = False
-    # (st_dev, st_ino) that the source must still have when it is mounted; None: any.
+    # (st_dev, st_ino) that the source must still have when it is mounted. None disables the check.
     identity: tuple[int, int] | None = None
     propagation: str = ""  # as in mount(8), such as "rslave"; empty means private
     flags: tuple[str, ...] = ()  # such as "nosuid"; needed because a remount drops the source's flags
@@ -51,8 +51,8 @@ class BindMount:
 @dataclass(frozen=True)
 class TmpfsMount:
     target: str
-    size_bytes: int = 0  # 0: half of the host's memory
-    mode: int = 0  # 0: 01777
+    size_bytes: int = 0  # 0 means half of the host's memory
+    mode: int = 0  # 0 means 01777
     read_only: bool = False
     options: tuple[str, ...] = ()  # additional mount(8) options; the last wins a conflict
 
@@ -88,21 +88,21 @@ class ContainerRequest:
     spec: objects_pb2.ContainerSpec
     resources: objects_pb2.Resources
     labels: Mapping[str, str] = field(default_factory=dict)
-    layer: str = ""  # key of a kept writable layer of the same image; empty: its id is the key
-    hostname: str = ""  # empty: the first 12 characters of the id
-    network_namespace: Path | None = None  # None: a new one with only loopback, unless spec.host_network is set
+    layer: str = ""  # key of a kept writable layer of the same image; defaults to `id`
+    hostname: str = ""  # defaults to the first 12 characters of the id
+    network_namespace: Path | None = None  # None creates one with only loopback, unless spec.host_network is set
     mounts: tuple[BindMount | TmpfsMount, ...] = ()
     files: tuple[BindMount, ...] = ()  # single files such as /etc/hosts, mounted last
-    shim_group: str = ""  # containers of one group share a shim process; empty: a shim of its own
+    shim_group: str = ""  # containers of one group share a shim process; empty means a separate shim
     devices: tuple[Device, ...] = ()
-    allowed_devices: tuple[Path, ...] = ()  # that spec.devices may name, besides those of RuntimeSettings
-    configured_devices: bool = True  # False: without those of RuntimeSettings
+    allowed_devices: tuple[Path, ...] = ()  # devices that spec.devices may name, besides those in RuntimeSettings
+    configured_devices: bool = True  # whether RuntimeSettings.allowed_devices are allowed too
     cdi_devices: tuple[str, ...] = ()  # "vendor.com/class=name", of this host's CDI specifications
     environment: Mapping[str, str] = field(default_factory=dict)  # overrides the image's, but not spec.environment
-    joined: Joins | None = None  # None: it has namespaces of its own
-    confined: bool = False  # by Fairway's AppArmor profile, unless it is privileged or spec names another
-    own_log_receiver: bool = True  # its logs may go to an address of this host, or to its metadata service
-    closed_to_logs: tuple[str, ...] = ()  # further CIDRs that count as this host for that
+    joined: Joins | None = None  # None if it shares no namespaces with another container
+    confined: bool = False  # use Fairway's AppArmor profile, unless it is privileged or spec names another
+    own_log_receiver: bool = True  # whether its logs may go to this host or the host's metadata service
+    closed_to_logs: tuple[str, ...] = ()  # further CIDRs that count as this host for `own_log_receiver`
     tenant: str = ""  # tenants take turns when many containers wait to be created
     isolated: bool = False  # whether its tenant is isolated
 
@@ -112,8 +112,8 @@ class ObservedContainer:
     id: str
     labels: Mapping[str, str]
     state: ContainerState
-    pid: int = 0  # 0 where nothing runs
-    exit_code: int = 0  # 0 to 255; EXIT_CODE_UNKNOWN where nobody saw the end
+    pid: int = 0  # 0 if no process is running
+    exit_code: int = 0  # 0 to 255; EXIT_CODE_UNKNOWN if the exit was not observed
     out_of_memory: bool = False  # one of its processes was OOM-killed
     started_unix_ms: int = 0
     finished_unix_ms: int = 0
@@ -122,7 +122,7 @@ class ObservedContainer:
 class EventKind(enum.Enum):
     EXIT = "exit"
     OOM = "oom"
-    RESYNC = "resync"  # events may have been lost: list again
+    RESYNC = "resync"  # events may have been lost, so list the containers again
 
 
 @dataclass(frozen=True)

@@ -148,7 +148,7 @@ class Runtime:
         await self._connection.wait_changed()
 
     async def wait_healthy(self) -> None:
-        """Returns once containerd answers; waits without limit."""
+        """Waits, without a timeout, until containerd responds."""
         await self._connection.wait_healthy()
 
     def subscribe(self) -> Subscription:
@@ -329,13 +329,13 @@ class Runtime:
         NotFound, InvalidRequest.
         """
         spec, labels = await self._containers.spec(container_id)
-        resolved = None
+        process_user = None
         if user:
             image = labels.get(IMAGE_LABEL, "")
             groups = labels.get(GROUPS_LABEL, "").split()
-            resolved = await self._accounts.resolve_within(await self.init_pid(container_id), image, user, groups)
+            process_user = await self._accounts.resolve_within(await self.init_pid(container_id), image, user, groups)
         process = process_spec.for_exec(
-            spec["process"], command, environment or {}, resolved, working_dir, tty, keeps_home=HOME_LABEL in labels
+            spec["process"], command, environment or {}, process_user, working_dir, tty, keeps_home=HOME_LABEL in labels
         )
         return await self._exec(ProcessRequest(container_id, process, tty, stdin))
 

@@ -6,7 +6,7 @@ import signal
 
 from runtime.errors import InvalidRequest
 
-_SIGRTMIN = 34  # in glibc and musl; the first two are the C library's
+_SIGRTMIN = 34  # in glibc and musl; the C library reserves the first two real-time signals
 _SIGRTMAX = 64
 
 

@@ -1,4 +1,4 @@
-"""Walks a folder that a task controls. It follows no link, even one that replaces a folder meanwhile."""
+"""Walks a folder that a task controls, without following symlinks, even one that replaces a folder during the walk."""
 
 from __future__ import annotations
 
@@ -8,18 +8,20 @@ import stat
 from collections.abc import Generator
 from pathlib import Path
 
-DEPTH_MAX = 128  # of folders; each level holds two descriptors
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+DEPTH_MAX = 128  # of nested folders; each level keeps two descriptors open
+_FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def walk(top: Path) -> Generator[tuple[str, os.stat_result], None, None]:
-    """Yields the path, such as "/a/b", and the status of everything below a folder, except what vanishes meanwhile.
-    Enters no other file system. Blocks."""
+    """Yields the path, such as "/a/b", and the status of every entry below a folder.
+
+    Skips entries that vanish during the walk, and does not enter other file systems. Blocks.
+    """
     levels: list[tuple[int, os._ScandirIterator[str], str]] = []
 
     def enter(name: str | Path, parent: int | None, path: str) -> None:
         with contextlib.suppress(OSError), contextlib.ExitStack() as undo:
-            descriptor = os.open(name, _FOLDER, dir_fd=parent)
+            descriptor = os.open(name, _FOLDER_FLAGS, dir_fd=parent)
             undo.callback(os.close, descriptor)
             levels.append((descriptor, os.scandir(descriptor), path))
             undo.pop_all()

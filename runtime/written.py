@@ -1,4 +1,4 @@
-"""Tells whether the files in a container's writable layer are data, or only what the next start would write again."""
+"""Classifies a container's writable layer as data, or as scratch files that the next start would write again."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeAlias
 from proto.objects_pb2 import TaskStatus
 from runtime.walk import DEPTH_MAX, walk
 
-ENTRIES_MAX = 200_000  # a layer with more counts as data
+ENTRIES_MAX = 200_000  # a layer with more entries counts as data
 PID_FILE_BYTES_MAX = 16
 _TEMPORARY = re.compile(
     r"/(te?mp|\.?cache|__pycache__|logs?|sessions|\.npm|storage/framework)/"
@@ -32,8 +32,11 @@ class LayerEntry(NamedTuple):
 
 
 def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
-    """Counts a file as data if it has content, is not temporary, and changed after the container's start. Pure."""
-    found = TaskStatus.WRITTEN_NOTHING
+    """Returns whether a layer holds data, only scratch files or nothing. Does no I/O.
+
+    A file counts as data if it has content, is not temporary, and changed after the container's start.
+    """
+    verdict = TaskStatus.WRITTEN_NOTHING
     for count, entry in enumerate(entries):
         if count >= ENTRIES_MAX or entry.path.count("/") >= DEPTH_MAX:  # the remaining entries are not examined
             return TaskStatus.WRITTEN_DATA
@@ -43,8 +46,8 @@ def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
         if is_persistent and entry.size_bytes and entry.changed_unix_ms > up_unix_ms:
             return TaskStatus.WRITTEN_DATA
         if is_persistent or entry.size_bytes:
-            found = TaskStatus.WRITTEN_SCRATCH
-    return found
+            verdict = TaskStatus.WRITTEN_SCRATCH
+    return verdict
 
 
 def entries_of(layer: Path) -> Iterator[LayerEntry]:

@@ -29,18 +29,18 @@ def host_devices(
 
     `shared` lists the kinds and full names that the host's configuration lets tasks share.
     """
-    found: list[devices_pb2.HostDevice] = []
+    reported: list[devices_pb2.HostDevice] = []
     problems: list[str] = []
     total_bytes = 0
     by_kind: dict[str, list[CdiDevice]] = {}
     for device in devices:
         by_kind.setdefault(device.kind, []).append(device)
-    for kind, of_kind in sorted(by_kind.items()):
-        units = _units(of_kind)
-        for device in of_kind:
+    for kind, devices_of_kind in sorted(by_kind.items()):
+        units = _units(devices_of_kind)
+        for device in devices_of_kind:
             host_device = devices_pb2.HostDevice(kind=kind, name=device.name, units=units[device.name])
             mode = device.annotations.get(SHARED_ANNOTATION)
-            if mode is not None and not _share(host_device, mode):
+            if mode is not None and not _apply_sharing(host_device, mode):
                 problems.append(
                     f"{device.full_name} has the annotation {SHARED_ANNOTATION}: {mode[:60]!r}, which is neither true, "
                     f"false nor a number of tasks from 1 to {TASKS_MAX}: it is not shared"
@@ -51,39 +51,41 @@ def host_devices(
             total_bytes += host_device.ByteSize()
             if total_bytes > REPORTED_BYTES_MAX:
                 problems.append(f"{device.full_name} and what comes after it is left out: too much is said of devices")
-                return found, problems
-            found.append(host_device)
-    return found, problems
+                return reported, problems
+            reported.append(host_device)
+    return reported, problems
 
 
-def _share(told: devices_pb2.HostDevice, annotation: str) -> bool:
+def _apply_sharing(host_device: devices_pb2.HostDevice, annotation: str) -> bool:
     """Applies the sharing annotation. Returns False if it is invalid."""
     if annotation.isascii() and annotation.isdigit() and 1 <= int(annotation) <= TASKS_MAX:
-        told.tasks_max = int(annotation)
-        told.shared = told.tasks_max > 1
+        host_device.tasks_max = int(annotation)
+        host_device.shared = host_device.tasks_max > 1
         return True
-    told.shared = annotation == "true"
+    host_device.shared = annotation == "true"
     return annotation in ("true", "false")
 
 
 def _properties(annotations: Mapping[str, str]) -> dict[str, str]:
     names = sorted(name for name in annotations if name != SHARED_ANNOTATION)
-    fit = [name for name in names if max(len(name), len(annotations[name])) <= PROPERTY_CHARACTERS_MAX]
-    return {name: annotations[name] for name in fit[:PROPERTIES_MAX]}
+    short_names = [name for name in names if max(len(name), len(annotations[name])) <= PROPERTY_CHARACTERS_MAX]
+    return {name: annotations[name] for name in short_names[:PROPERTIES_MAX]}
 
 
 def _units(devices: Iterable[CdiDevice]) -> dict[str, list[str]]:
     """Maps each device's name to its units. The devices must be of one kind."""
     files = {device.name: frozenset(node.host_path for node in device.edits.nodes) for device in devices}
-    sets = sorted({paths for paths in files.values() if paths}, key=len)
+    file_sets = sorted({paths for paths in files.values() if paths}, key=len)
     minimal: list[frozenset[str]] = []  # the sets that contain no other set
-    for paths in sets:
+    for paths in file_sets:
         if not any(smaller < paths for smaller in minimal):
             minimal.append(paths)
     kind = next((device.kind for device in devices), "")
     return {
-        name: sorted(_unit_name(paths) for paths in minimal if paths <= own) if own else [f"{kind}={name}"]
-        for name, own in files.items()
+        name: sorted(_unit_name(paths) for paths in minimal if paths <= device_files)
+        if device_files
+        else [f"{kind}={name}"]
+        for name, device_files in files.items()
     }
 
 

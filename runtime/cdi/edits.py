@@ -20,7 +20,7 @@ from runtime.oci.settings import device_nodes, device_rules
 
 _BINDS = frozenset({"bind", "rbind"})
 _KINDS = {stat.S_IFCHR: "c", stat.S_IFBLK: "b", stat.S_IFIFO: "p"}
-MODE_DEFAULT = 0o666  # runc's
+MODE_DEFAULT = 0o666  # runc's default mode for a device file
 
 
 def with_host_devices(edits: CdiEdits) -> CdiEdits:
@@ -49,10 +49,10 @@ def apply(oci: dict[str, Any], edits: CdiEdits) -> None:
     user = process["user"]
     devices = tuple(_device(node, user["uid"], user["gid"]) for node in edits.nodes)
     if devices:
-        last = {device.target: device for device in devices}  # a spec and its device may list the same file
-        others = [device for device in linux.get("devices", []) if device["path"] not in last]
-        linux["devices"] = others + device_nodes(tuple(last.values()))
-        allowed = tuple(device for device in last.values() if device.permissions and device.kind != "p")
+        by_target = {device.target: device for device in devices}  # a spec and its device may list the same file
+        others = [device for device in linux.get("devices", []) if device["path"] not in by_target]
+        linux["devices"] = others + device_nodes(tuple(by_target.values()))
+        allowed = tuple(device for device in by_target.values() if device.permissions and device.kind != "p")
         linux["resources"]["devices"] += device_rules(allowed)
     if edits.mounts:
         oci["mounts"] = _mounts(oci["mounts"], edits.mounts)
@@ -80,11 +80,13 @@ def _device(node: CdiNode, uid: int, gid: int) -> Device:
     )
 
 
-def _mounts(before: Iterable[dict[str, Any]], added: Iterable[CdiMount]) -> list[dict[str, Any]]:
+def _mounts(existing: Iterable[dict[str, Any]], added: Iterable[CdiMount]) -> list[dict[str, Any]]:
     """Merges the mounts, with parents before the mounts nested in them."""
-    fresh = {mount.container_path: _mount(mount) for mount in added}
-    kept = [mount for mount in before if mount["destination"] not in fresh]
-    return sorted([*kept, *fresh.values()], key=lambda mount: os.path.normpath(mount["destination"]).count("/"))
+    new_mounts = {mount.container_path: _mount(mount) for mount in added}
+    remaining = [mount for mount in existing if mount["destination"] not in new_mounts]
+    return sorted(
+        [*remaining, *new_mounts.values()], key=lambda mount: os.path.normpath(mount["destination"]).count("/")
+    )
 
 
 def _mount(mount: CdiMount) -> dict[str, Any]:
@@ -100,11 +102,11 @@ def _mount(mount: CdiMount) -> dict[str, Any]:
 
 
 def _hook(hook: CdiHook) -> dict[str, Any]:
-    found: dict[str, Any] = {"path": hook.path}
+    oci_hook: dict[str, Any] = {"path": hook.path}
     if hook.arguments:
-        found["args"] = list(hook.arguments)
+        oci_hook["args"] = list(hook.arguments)
     if hook.environment:
-        found["env"] = list(hook.environment)
+        oci_hook["env"] = list(hook.environment)
     if hook.timeout_s:
-        found["timeout"] = hook.timeout_s
-    return found
+        oci_hook["timeout"] = hook.timeout_s
+    return oci_hook

@@ -38,7 +38,7 @@ class CdiRegistry:
 
         Raises InvalidRequest if a device is missing.
         """
-        parts: list[CdiEdits] = []
+        all_edits: list[CdiEdits] = []
         seen: set[Path] = set()
         for name in names:
             device = self.devices.get(name)
@@ -48,14 +48,14 @@ class CdiRegistry:
             spec = self.specs[name]
             if spec.path not in seen:
                 seen.add(spec.path)
-                parts.append(spec.edits)
-            parts.append(device.edits)
+                all_edits.append(spec.edits)
+            all_edits.append(device.edits)
         return CdiEdits(
-            environment=tuple(line for part in parts for line in part.environment),
-            nodes=tuple(node for part in parts for node in part.nodes),
-            mounts=tuple(mount for part in parts for mount in part.mounts),
-            hooks=tuple(hook for part in parts for hook in part.hooks),
-            groups=tuple(dict.fromkeys(group for part in parts for group in part.groups)),
+            environment=tuple(line for edits in all_edits for line in edits.environment),
+            nodes=tuple(node for edits in all_edits for node in edits.nodes),
+            mounts=tuple(mount for edits in all_edits for mount in edits.mounts),
+            hooks=tuple(hook for edits in all_edits for hook in edits.hooks),
+            groups=tuple(dict.fromkeys(group for edits in all_edits for group in edits.groups)),
         )
 
 
@@ -65,23 +65,23 @@ class CdiFolders:
     def __init__(self, folders: Sequence[Path] = FOLDERS) -> None:
         self.folders = tuple(folders)
         self._lock = threading.Lock()
-        self._seen: list[_FileState] | None = None
+        self._file_states: list[_FileState] | None = None
         self._registry = CdiRegistry()
 
     def look(self) -> CdiRegistry:
         """Returns the registry, reloading it if any file has changed. Blocks, so call it in a thread."""
         with self._lock:
-            now = [state for folder in self.folders for state in _states(folder)]
-            if now != self._seen:
+            file_states = [state for folder in self.folders for state in _file_states_in(folder)]
+            if file_states != self._file_states:
                 self._registry = read(self.folders)
-                self._seen = now
+                self._file_states = file_states
             return self._registry
 
 
 def read(folders: Sequence[Path]) -> CdiRegistry:
     """Reads the folders, given in order of rising priority. Reports and skips invalid files. Blocks."""
     problems: list[str] = []
-    chosen: dict[str, CdiSpec] = {}
+    spec_by_device: dict[str, CdiSpec] = {}
     clashes: list[str] = []
     for folder in folders:
         in_folder: dict[str, CdiSpec] = {}
@@ -91,20 +91,21 @@ def read(folders: Sequence[Path]) -> CdiRegistry:
                 if device.full_name in in_folder:
                     duplicates.setdefault(device.full_name, spec)
                 in_folder.setdefault(device.full_name, spec)
-        clashes = [clash for clash in clashes if clash.partition(" ")[0] not in in_folder]  # settled by this folder
+        # A definition in this folder settles a clash in an earlier one.
+        clashes = [clash for clash in clashes if clash.partition(" ")[0] not in in_folder]
         for name, other in duplicates.items():
             clashes.append(f"{name} is both in {in_folder[name].path} and in {other.path}: neither counts")
-        chosen.update(in_folder)
+        spec_by_device.update(in_folder)
         for name in duplicates:
-            del chosen[name]
-    if len(chosen) > SPEC_DEVICES_MAX:
-        problems.append(f"there are {len(chosen)} devices; {SPEC_DEVICES_MAX} of them count")
-        chosen = dict(sorted(chosen.items())[:SPEC_DEVICES_MAX])
-    found = {
+            del spec_by_device[name]
+    if len(spec_by_device) > SPEC_DEVICES_MAX:
+        problems.append(f"there are {len(spec_by_device)} devices; {SPEC_DEVICES_MAX} of them count")
+        spec_by_device = dict(sorted(spec_by_device.items())[:SPEC_DEVICES_MAX])
+    devices = {
         name: next(device for device in spec.devices if device.full_name == name)
-        for name, spec in sorted(chosen.items())
+        for name, spec in sorted(spec_by_device.items())
     }
-    return CdiRegistry(found, chosen, tuple(problems + clashes))
+    return CdiRegistry(devices, spec_by_device, tuple(problems + clashes))
 
 
 def missing_device_file(device: CdiDevice) -> CdiNode | None:
@@ -131,17 +132,17 @@ def _specs(folder: Path, problems: list[str]) -> list[CdiSpec]:
         return []
     if len(names) > FILES_MAX:
         problems.append(f"{folder} has more than {FILES_MAX} files; the first ones by name count")
-    found = []
+    specs = []
     for name in names[:FILES_MAX]:
         try:
-            found.append(parse(_read_trusted(real / name), folder / name))
+            specs.append(parse(_read_trusted(real / name), folder / name))
         except CdiFault as error:
             problems.append(f"{folder / name}: {error}")
         except OSError as error:
             problems.append(f"{folder / name} cannot be read: {error.strerror}")
         except Exception as error:  # the YAML library raises undocumented exceptions
             problems.append(f"{folder / name} cannot be understood: {' '.join(str(error).split())[:200]}")
-    return found
+    return specs
 
 
 def _read_trusted(path: Path) -> bytes:
@@ -150,31 +151,31 @@ def _read_trusted(path: Path) -> bytes:
     for parent in real.parents:
         info = parent.stat()
         sticky = info.st_mode & stat.S_ISVTX and info.st_uid == 0  # others cannot replace root's entries
-        if not _of_root(info) and not (sticky and parent != real.parent):
+        if not _only_root_can_write(info) and not (sticky and parent != real.parent):
             raise CdiFault(f"others than root may write in {parent}: it does not count")
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK  # a FIFO would make it wait
     with os.fdopen(os.open(real, flags), "rb") as file:
         info = os.fstat(file.fileno())
         if not stat.S_ISREG(info.st_mode):
             raise CdiFault("it is not a file")
-        if not _of_root(info):
+        if not _only_root_can_write(info):
             raise CdiFault("others than root may write it: it does not count; give it to root, mode 0644")
         return file.read(JSON_BYTES_MAX + 1)
 
 
-def _of_root(info: os.stat_result) -> bool:
+def _only_root_can_write(info: os.stat_result) -> bool:
     return info.st_uid in (0, os.geteuid()) and not info.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
 
 
-def _states(folder: Path) -> list[_FileState]:
+def _file_states_in(folder: Path) -> list[_FileState]:
     """Returns the file metadata used to detect changes."""
-    found = []
+    states = []
     try:
         names = sorted(path for path in folder.iterdir() if path.suffix in SUFFIXES)
         for path in [folder, *names[:FILES_MAX]]:
             info = path.stat()
             times = info.st_mtime_ns, info.st_ctime_ns  # too coarse to reveal every chmod or chown
-            found.append((str(path), info.st_ino, info.st_size, info.st_mode, info.st_uid, *times))
+            states.append((str(path), info.st_ino, info.st_size, info.st_mode, info.st_uid, *times))
     except OSError as error:
-        found.append((str(folder), error.errno or 0, 0, 0, 0, 0, 0))
-    return found
+        states.append((str(folder), error.errno or 0, 0, 0, 0, 0, 0))
+    return states

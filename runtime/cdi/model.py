@@ -28,7 +28,7 @@ class CdiNode:
 
     path: str  # in the container
     host_path: str
-    kind: str | None = None  # "c", "b", "p"
+    kind: str | None = None  # "c" (character), "b" (block) or "p" (FIFO)
     major: int | None = None
     minor: int | None = None
     mode: int | None = None

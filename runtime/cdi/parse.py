@@ -27,7 +27,7 @@ from runtime.cdi.model import (
 from spec.encodings import NotText, decoded, join_surrogates
 
 JSON_BYTES_MAX = 1 << 20
-YAML_BYTES_MAX = 256 << 10  # it is read far more slowly than JSON
+YAML_BYTES_MAX = 256 << 10  # YAML is parsed far more slowly than JSON
 YAML_DEPTH_MAX = 16  # a specification has 8 levels; reading slows down with each one
 TEXT_BYTES_MAX = 4096
 ANNOTATIONS_MAX = 64
@@ -39,21 +39,21 @@ _NUMBER_MAX = (1 << 32) - 1
 
 
 def parse(text: bytes, path: Path) -> CdiSpec:
-    """Parses a JSON or YAML specification. Raises CdiFault."""
+    """Parses a JSON or YAML specification. Raises CdiFault if it is invalid."""
     fields = _Fields(_load(text, path), "the specification")
     version = fields.text("cdiVersion")
     if not _VERSION.fullmatch(version):
         raise CdiFault(f"cdiVersion {version!r} is not one that Fairway knows: 0.3.0 to 1.1.0")
-    checked = _Version(version)
+    spec_version = _Version(version)
     kind = fields.text("kind")
     if not is_kind(kind):
         raise CdiFault(f"the kind {kind!r} is not of the form vendor.com/class")
     if "." in kind.partition("/")[2]:
-        checked.needs("0.6", "a dot in the class of the kind")
-    annotations = _annotations(fields, checked)
-    edits = _edits(fields.below("containerEdits"), checked)
+        spec_version.needs("0.6", "a dot in the class of the kind")
+    annotations = _annotations(fields, spec_version)
+    edits = _edits(fields.below("containerEdits"), spec_version)
     devices = tuple(
-        _device(entry, kind, annotations, checked) for entry in fields.elements("devices", SPEC_DEVICES_MAX)
+        _device(entry, kind, annotations, spec_version) for entry in fields.elements("devices", SPEC_DEVICES_MAX)
     )
     fields.no_others()
     names = [device.name for device in devices]
@@ -79,7 +79,7 @@ def _load(text: bytes, path: Path) -> Any:
 
 
 def _load_yaml(text: str) -> Any:
-    from ruamel.yaml import YAML  # most hosts have no such file
+    from ruamel.yaml import YAML  # imported late, since most hosts have no YAML specification
     from ruamel.yaml.composer import MaxDepthExceededError
     from ruamel.yaml.error import YAMLError
 
@@ -94,6 +94,8 @@ def _load_yaml(text: str) -> Any:
 
 
 class _Version:
+    """Checks that a specification's cdiVersion is new enough for the features that it uses."""
+
     def __init__(self, version: str) -> None:
         self._version = version
         self._numbers = _numbers(version)
@@ -113,28 +115,28 @@ class _Fields:
     def __init__(self, value: Any, where: str) -> None:
         if not isinstance(value, dict):
             raise CdiFault(f"{where} is not a mapping")
-        self._left = dict(value)
+        self._remaining = dict(value)
         self._where = where
 
     def has(self, key: str) -> bool:
-        return self._left.get(key) is not None
+        return self._remaining.get(key) is not None
 
-    def text(self, key: str, otherwise: str | None = None) -> str:
-        value = self._left.pop(key, None)
-        if value is None and otherwise is not None:
-            return otherwise
+    def text(self, key: str, default: str | None = None) -> str:
+        value = self._remaining.pop(key, None)
+        if value is None and default is not None:
+            return default
         if not isinstance(value, str) or not value:
             raise CdiFault(f"{key} of {self._where} is missing or not a text")
         return _checked_text(value, f"{key} of {self._where}")
 
-    def path(self, key: str, otherwise: str | None = None) -> str:
-        found = self.text(key, otherwise)
-        if not found.startswith("/") or ".." in found.split("/"):
-            raise CdiFault(f"{key} {found!r} of {self._where} is not an absolute path")
-        return found
+    def path(self, key: str, default: str | None = None) -> str:
+        value = self.text(key, default)
+        if not value.startswith("/") or ".." in value.split("/"):
+            raise CdiFault(f"{key} {value!r} of {self._where} is not an absolute path")
+        return value
 
     def number(self, key: str) -> int | None:
-        value = self._left.pop(key, None)
+        value = self._remaining.pop(key, None)
         if value is None:
             return None
         if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= _NUMBER_MAX:
@@ -156,11 +158,12 @@ class _Fields:
         return [_Fields(value, f"{key}[{number}]") for number, value in enumerate(values)]
 
     def below(self, key: str) -> _Fields:
-        value = self._left.pop(key, None)
+        """Consumes the nested mapping under `key`. A missing one counts as empty."""
+        value = self._remaining.pop(key, None)
         return _Fields({} if value is None else value, f"{key} of {self._where}")
 
     def pairs(self, key: str) -> dict[str, str]:
-        value = self._left.pop(key, None)
+        value = self._remaining.pop(key, None)
         if value is None:
             return {}
         where = f"{key} of {self._where}"
@@ -172,11 +175,11 @@ class _Fields:
         return {_checked_text(name, where): _checked_text(text, where) for name, text in value.items()}
 
     def no_others(self) -> None:
-        for key in self._left:
+        for key in self._remaining:
             raise CdiFault(f"{self._where} has {str(key)[:60]!r}, which is not a key of CDI up to 1.1.0")
 
     def _list(self, key: str, count_max: int) -> list[Any]:
-        value = self._left.pop(key, None)
+        value = self._remaining.pop(key, None)
         if value is None:
             return []
         if not isinstance(value, list):
@@ -208,12 +211,12 @@ def _device(fields: _Fields, kind: str, annotations: Mapping[str, str], version:
         raise CdiFault(f"{name!r} cannot be the name of a device")
     if name[0].isdigit():
         version.needs("0.5", f"a name that begins with a digit ({name})")
-    own = _annotations(fields, version)
+    device_annotations = _annotations(fields, version)
     edits = _edits(fields.below("containerEdits"), version)
     if edits.empty:
         raise CdiFault(f"device {name} has no containerEdits")
     fields.no_others()
-    return CdiDevice(kind, name, edits, {**annotations, **own})
+    return CdiDevice(kind, name, edits, {**annotations, **device_annotations})
 
 
 def _edits(fields: _Fields, version: _Version) -> CdiEdits:
@@ -227,7 +230,7 @@ def _edits(fields: _Fields, version: _Version) -> CdiEdits:
         nodes=tuple(_node(entry, version) for entry in fields.elements("deviceNodes")),
         mounts=tuple(_mount(entry, version) for entry in fields.elements("mounts")),
         hooks=tuple(_hook(entry) for entry in fields.elements("hooks")),
-        groups=tuple(number for number in fields.numbers("additionalGids") if number),  # 0 is left out, as CDI says
+        groups=tuple(number for number in fields.numbers("additionalGids") if number),  # CDI says to ignore 0
     )
     fields.no_others()
     return edits

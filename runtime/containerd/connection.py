@@ -39,9 +39,9 @@ RECONNECT_WAIT_MS_MAX = 2_000
 SLOW_CALL_MS = 1_000  # a slower call triggers a liveness check
 ANSWER_MS_MAX = 2_000  # timeout of a liveness check
 UNANSWERED_MAX = 2  # consecutive timeouts after which containerd counts as hung
-STREAM_WAIT_MS_MAX = 120_000  # per message; the last one of a write waits for the disk
+STREAM_WAIT_MS_MAX = 120_000  # per streamed message; the last one of a write waits for the disk
 SUBSCRIBE_WAIT_MS = 10_000
-HELLO_INTERVAL_MS = 30
+HELLO_INTERVAL_MS = 30  # between the test events that show whether the subscription is active
 HELLO_TOPIC = "/fairway/hello"
 LEASE_LIFE_S = 6 * 3600
 LEASE_PREFIX = "fairway-"
@@ -64,9 +64,9 @@ class Connection:
         self._methods: dict[tuple[str, str], Any] = {}
         self._ready = trio.Event()
         self._changed = Signal()
-        self._under_way: set[object] = set()  # one for each call
-        self._calling = trio.lowlevel.ParkingLot()
-        self.leases: set[str] = set()  # those currently in use
+        self._active_calls: set[object] = set()  # one token for each unary call in progress
+        self._call_waiters = trio.lowlevel.ParkingLot()
+        self.leases: set[str] = set()  # ids of the leases in use
         self.healthy = False
         self.error = "not connected yet"
         self.version = ""
@@ -112,13 +112,13 @@ class Connection:
         metadata = self._metadata + ((("containerd-lease", lease),) if lease else ())
         seconds = None if timeout_ms is None else timeout_ms / 1000
         invoke = self._method("unary_unary", method, reply_type)
-        self._under_way.add(token := object())
-        self._calling.unpark_all()
+        self._active_calls.add(token := object())
+        self._call_waiters.unpark_all()
         try:
-            with _failures(method):
+            with _translate_errors(method):
                 reply: Reply = await call(invoke(request, metadata=metadata, timeout=seconds))
         finally:
-            self._under_way.discard(token)
+            self._active_calls.discard(token)
         return reply
 
     async def do(self, method: str, request: Message, *, lease: str = "") -> None:
@@ -131,7 +131,7 @@ class Connection:
         stream = self._method("unary_stream", method, reply_type)(request, metadata=self._metadata)
         try:
             while True:
-                with _failures(method), _limit(method):
+                with _translate_errors(method), _message_timeout(method):
                     reply = await call(stream.read())
                 if reply is aio.EOF:
                     return
@@ -149,7 +149,7 @@ class Connection:
         stream = self._method("stream_stream", method, reply_type)(metadata=metadata)
 
         async def send(request: Message) -> Reply:
-            with _failures(method), _limit(method):
+            with _translate_errors(method), _message_timeout(method):
                 try:
                     await call(stream.write(request))
                 except aio.AioRpcError:
@@ -177,27 +177,27 @@ class Connection:
         Unreferenced content is then collected at once. If the daemon dies or the block raises `keep_on`, the lease
         stays until it expires.
         """
-        identity = f"{LEASE_PREFIX}{random.getrandbits(64):016x}"
+        lease_id = f"{LEASE_PREFIX}{random.getrandbits(64):016x}"
         labels = {"containerd.io/gc.expire": _in_rfc3339(LEASE_LIFE_S)}
-        kept = False
-        self.leases.add(identity)
+        keep_lease = False
+        self.leases.add(lease_id)
         try:
-            await self.do("leases.v1.Leases/Create", api.CreateLeaseRequest(id=identity, labels=labels))
-            yield identity
+            await self.do("leases.v1.Leases/Create", api.CreateLeaseRequest(id=lease_id, labels=labels))
+            yield lease_id
         except errors.RuntimeFailure as error:
-            kept = keep_on is not None and isinstance(error, keep_on)
+            keep_lease = keep_on is not None and isinstance(error, keep_on)
             raise
         finally:
-            self.leases.discard(identity)
-            if not kept:
+            self.leases.discard(lease_id)
+            if not keep_lease:
                 with trio.move_on_after(CALL_TIMEOUT_MS / 1000, shield=True):
-                    await self._end_lease(identity)
+                    await self._end_lease(lease_id)
 
-    async def _end_lease(self, identity: str) -> None:
+    async def _end_lease(self, lease_id: str) -> None:
         try:
-            await self.do("leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=identity, sync=True))
+            await self.do("leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=lease_id, sync=True))
         except errors.RuntimeFailure as error:
-            log.warning("lease %s stays until it expires: %s", identity, error)
+            log.warning("lease %s stays until it expires: %s", lease_id, error)
 
     async def answers(self) -> bool:
         """Returns whether containerd responds, so that callers can tell whether a timeout was the task's fault."""
@@ -208,7 +208,7 @@ class Connection:
         await self._changed.next.wait()
 
     async def wait_healthy(self) -> None:
-        """Returns once containerd answers; waits without limit."""
+        """Waits, without a timeout, until containerd responds."""
         while not self.healthy:
             await self._ready.wait()
             if not self.healthy:
@@ -226,15 +226,15 @@ class Connection:
         if self._channel is None:
             raise errors.Unavailable(f"containerd at {self._socket} does not answer: {self.error}")
         key = (kind, method)
-        found = self._methods.get(key)
-        if found is None:
-            found = getattr(self._channel, kind)(
+        stub = self._methods.get(key)
+        if stub is None:
+            stub = getattr(self._channel, kind)(
                 f"/containerd.services.{method}",
                 request_serializer=_serialise,
                 response_deserializer=reply_type.FromString,
             )
-            self._methods[key] = found
-        return found
+            self._methods[key] = stub
+        return stub
 
     @asynccontextmanager
     async def _channel_open(self) -> AsyncIterator[None]:
@@ -257,7 +257,7 @@ class Connection:
         """Yields events. The first proves that the subscription is active, so no later event is missed."""
         metadata = self._metadata
         version = self._method("unary_unary", "version.v1.Version/Version", api.VersionResponse)
-        with _failures("version.v1.Version/Version"):
+        with _translate_errors("version.v1.Version/Version"):
             self.version = (await call(version(Empty(), metadata=metadata, timeout=5))).version
         await self._make_namespace()
         filters = [
@@ -272,7 +272,7 @@ class Connection:
             self._note(healthy=True)
             yield first
             while True:
-                with _failures("events.v1.Events/Subscribe"):
+                with _translate_errors("events.v1.Events/Subscribe"):
                     envelope = await call(stream.read())
                 if envelope is aio.EOF:
                     raise errors.Unavailable("containerd ended the stream of events")
@@ -280,35 +280,35 @@ class Connection:
         finally:
             stream.cancel()
 
-    async def _watch(self, on_answer: Callable[[], None]) -> None:
+    async def _watch(self, on_recovered: Callable[[], None]) -> None:
         """Detects hangs with a trivial call, since a hung containerd keeps its connections open.
 
         The channel and subscription are kept in case it recovers. They close if it exits.
         """
-        unanswered = 0
+        timeouts = 0
         while True:
-            answered = await self._answers()
-            unanswered = unanswered + 1 if answered is False else 0
-            if unanswered == UNANSWERED_MAX:
+            is_alive = await self._answers()
+            timeouts = timeouts + 1 if is_alive is False else 0
+            if timeouts == UNANSWERED_MAX:
                 self._lost(f"no answer for {UNANSWERED_MAX * ANSWER_MS_MAX // 1000} s: it hangs")
                 self._note(healthy=False)
-            elif answered and not self.healthy:
+            elif is_alive and not self.healthy:
                 log.warning("containerd at %s answers again", self._socket)
                 self.error = ""
                 self._note(healthy=True)
-                on_answer()
-            if not unanswered:
-                await self._until_doubt()
+                on_recovered()
+            if not timeouts:
+                await self._wait_until_check_due()
 
-    async def _until_doubt(self) -> None:
+    async def _wait_until_check_due(self) -> None:
         """Waits until the next idle tick, or until a call is slow."""
         with trio.move_on_at(ticker.next_tick(ticker.IDLE_INTERVAL_S)):
             while True:
-                if not self._under_way:
-                    await self._calling.park()
-                before = set(self._under_way)
+                if not self._active_calls:
+                    await self._call_waiters.park()
+                earlier_calls = set(self._active_calls)
                 await trio.sleep(SLOW_CALL_MS / 1000)
-                if not before.isdisjoint(self._under_way):
+                if not earlier_calls.isdisjoint(self._active_calls):
                     return
 
     async def _answers(self) -> bool | None:
@@ -325,6 +325,7 @@ class Connection:
         return True
 
     def _note(self, *, healthy: bool) -> None:
+        """Sets `healthy`, and wakes those who wait for a change."""
         if healthy == self.healthy:
             return
         self.healthy = healthy
@@ -335,47 +336,48 @@ class Connection:
         self._changed.set()
 
     async def _wait_subscribed(self, stream: Any) -> api.Envelope:
-        """Publishes greetings until the subscription delivers one."""
+        """Publishes a test event repeatedly until the subscription delivers an event, and returns that event."""
         publish = self._method("unary_unary", "events.v1.Events/Publish", Empty)
         request = api.PublishRequest(topic=HELLO_TOPIC)
         request.event.type_url = "containerd.events.TaskOOM"
-        arrived: list[Any] = []
+        envelopes: list[Any] = []
 
         with trio.move_on_after(SUBSCRIBE_WAIT_MS / 1000):
             async with trio.open_nursery() as nursery:
 
                 async def receive() -> None:
-                    with _failures("events.v1.Events/Subscribe"):
-                        arrived.append(await call(stream.read()))
+                    with _translate_errors("events.v1.Events/Subscribe"):
+                        envelopes.append(await call(stream.read()))
                     nursery.cancel_scope.cancel()
 
                 nursery.start_soon(receive)
                 while True:
-                    with _failures("events.v1.Events/Publish"):
+                    with _translate_errors("events.v1.Events/Publish"):
                         await call(publish(request, metadata=self._metadata, timeout=5))
                     await trio.sleep(HELLO_INTERVAL_MS / 1000)
-        if not arrived or arrived[0] is aio.EOF:
+        if not envelopes or envelopes[0] is aio.EOF:
             raise errors.Unavailable("containerd does not deliver events")
-        first: api.Envelope = arrived[0]
+        first: api.Envelope = envelopes[0]
         return first
 
     async def _make_namespace(self) -> None:
         create = self._method("unary_unary", "namespaces.v1.Namespaces/Create", Empty)
         request = api.CreateNamespaceRequest(namespace=api.Namespace(name=self._namespace))
         try:
-            with _failures("namespaces.v1.Namespaces/Create"):
+            with _translate_errors("namespaces.v1.Namespaces/Create"):
                 await call(create(request, metadata=self._metadata, timeout=5))
         except errors.AlreadyExists:
             pass
 
     def _lost(self, reason: str) -> None:
+        """Records why containerd is unavailable, and logs the reason if it is new."""
         if reason != self.error:
             log.warning("containerd at %s: %s", self._socket, reason)
         self.error = reason
 
 
-class _failures:
-    """Turns grpc's errors into ours."""
+class _translate_errors:
+    """Translates gRPC errors into those of runtime/errors.py."""
 
     def __init__(self, method: str) -> None:
         self._method = method
@@ -391,7 +393,7 @@ class _failures:
 
 
 @contextmanager
-def _limit(method: str) -> Iterator[None]:
+def _message_timeout(method: str) -> Iterator[None]:
     """Limits the wait for one message. The stream as a whole has no deadline."""
     with trio.move_on_after(STREAM_WAIT_MS_MAX / 1000) as scope:
         yield

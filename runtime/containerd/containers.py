@@ -30,7 +30,7 @@ KILL_POLL_MS_MIN = 500
 KILL_POLL_MS_MAX = 4_000
 CGROUP_POLL_MS = 20
 CGROUP_REMOVE_TRIES_MAX = 50
-OWN_PROCESSES_MAX = 4096
+OWN_PROCESSES_MAX = 4096  # cached process specifications
 
 _STATES: dict[int, ContainerState] = {
     api.Process.Status.CREATED: "created",
@@ -47,7 +47,7 @@ class Containers:
         self._settings = settings
         self._groups = groups
         self.layers = Layers(connection, settings.snapshotter)
-        self._own_processes: dict[str, dict[str, Any]] = {}
+        self._process_specs: dict[str, dict[str, Any]] = {}
 
     async def create(
         self, request: ContainerRequest, labels: dict[str, str], spec: dict[str, Any], runtime: OciRuntime
@@ -103,14 +103,14 @@ class Containers:
         request = api.GetTaskRequest(container_id=container_id)
         try:
             reply = await self._connection.unary("tasks.v1.Tasks/Get", request, api.GetTaskResponse)
-            return self._known(reply.process)
+            return self._with_known_status(reply.process)
         except NotFound:
             return None
         except RuntimeFailure as error:
             if isinstance(error, Unavailable) and not await self._connection.answers():
                 raise
             log.debug("container %s: its shim does not answer or has ended: %s", container_id, error)
-            return self._known(api.Process(id=container_id))
+            return self._with_known_status(api.Process(id=container_id))
 
     async def spec(self, container_id: str) -> tuple[dict[str, Any], dict[str, str]]:
         """Returns the container's OCI specification and labels."""
@@ -120,13 +120,13 @@ class Containers:
         return spec, dict(reply.container.labels)
 
     async def own_process(self, container_id: str) -> Mapping[str, Any]:
-        """Returns the specification's `process`. It is cached, since every health check needs it."""
-        if container_id not in self._own_processes:
+        """Returns the `process` section of the OCI specification. It is cached, since every health check needs it."""
+        if container_id not in self._process_specs:
             spec, _ = await self.spec(container_id)
-            if len(self._own_processes) >= OWN_PROCESSES_MAX:
-                self._own_processes.clear()
-            self._own_processes[container_id] = spec["process"]
-        return self._own_processes[container_id]
+            if len(self._process_specs) >= OWN_PROCESSES_MAX:
+                self._process_specs.clear()
+            self._process_specs[container_id] = spec["process"]
+        return self._process_specs[container_id]
 
     async def list(self) -> Sequence[ObservedContainer]:
         """Lists the namespace's containers. One that lost its task, as after a power cut, counts as stopped."""
@@ -134,7 +134,7 @@ class Containers:
             "containers.v1.Containers/List", api.ListContainersRequest(), api.ListContainersResponse
         )
         tasks = await self._connection.unary("tasks.v1.Tasks/List", api.ListTasksRequest(), api.ListTasksResponse)
-        processes = {process.id or process.container_id: self._known(process) for process in tasks.tasks}
+        processes = {process.id or process.container_id: self._with_known_status(process) for process in tasks.tasks}
         return [
             self._to_observation(entry, processes.get(entry.id) or self._find_unlisted(entry.id))
             for entry in containers.containers
@@ -145,7 +145,7 @@ class Containers:
         await self._delete_task(container_id)
         with suppress(NotFound):
             await self._connection.do("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=container_id))
-        self._own_processes.pop(container_id, None)
+        self._process_specs.pop(container_id, None)
         await self.layers.remove_unless_kept(container_id)
         for _ in range(CGROUP_REMOVE_TRIES_MAX):
             if await trio.to_thread.run_sync(self._groups.remove, container_id):
@@ -172,7 +172,7 @@ class Containers:
                 await self.kill(container_id, 9)
             except RuntimeFailure as error:
                 log.debug("container %s: %s", container_id, error)
-            await self._until_stopped(container_id, backoff.delay)
+            await self._wait_stopped(container_id, backoff.delay)
             try:
                 await self._connection.do("tasks.v1.Tasks/Delete", request)
                 return
@@ -183,7 +183,7 @@ class Containers:
                     raise
             backoff.increase()
 
-    async def _until_stopped(self, container_id: str, wait_ms: int) -> None:
+    async def _wait_stopped(self, container_id: str, wait_ms: int) -> None:
         """Waits up to `wait_ms` for the task to exit. This is cheaper than another kill, which spawns a process."""
         request = api.WaitRequest(container_id=container_id)
         with suppress(RuntimeFailure):
@@ -191,10 +191,10 @@ class Containers:
 
     def _find_unlisted(self, container_id: str) -> api.Process | None:
         """Finds a running task that containerd did not list, as 2.3 and later do when its shim is slow."""
-        process = self._known(api.Process(id=container_id))
+        process = self._with_known_status(api.Process(id=container_id))
         return process if process.pid else None
 
-    def _known(self, process: api.Process) -> api.Process:
+    def _with_known_status(self, process: api.Process) -> api.Process:
         """Fills in the state from the cgroup if it is unknown because the shim does not respond."""
         status = api.Process.Status
         if process.status == status.UNKNOWN:

@@ -16,14 +16,14 @@ QUEUE_EVENTS_MAX = 256
 def decode(envelope: api.Envelope) -> ContainerEvent | None:
     """Decodes an exit or OOM event. Returns None for anything else, including exits of exec processes."""
     if envelope.topic == "/tasks/exit":
-        ended = api.TaskExit.FromString(envelope.event.value)
-        if ended.id and ended.id != ended.container_id:
+        task_exit = api.TaskExit.FromString(envelope.event.value)
+        if task_exit.id and task_exit.id != task_exit.container_id:
             return None
-        unix_ms = ended.exited_at.ToMilliseconds()
-        return ContainerEvent(EventKind.EXIT, ended.container_id, ended.exit_status, unix_ms)
+        unix_ms = task_exit.exited_at.ToMilliseconds()
+        return ContainerEvent(EventKind.EXIT, task_exit.container_id, task_exit.exit_status, unix_ms)
     if envelope.topic == "/tasks/oom":
-        killed = api.TaskOOM.FromString(envelope.event.value)
-        return ContainerEvent(EventKind.OOM, killed.container_id, 0, envelope.timestamp.ToMilliseconds())
+        task_oom = api.TaskOOM.FromString(envelope.event.value)
+        return ContainerEvent(EventKind.OOM, task_oom.container_id, 0, envelope.timestamp.ToMilliseconds())
     return None
 
 

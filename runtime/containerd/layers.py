@@ -1,4 +1,7 @@
-"""Manages containers' writable layers. A kept layer has a containerd lease, so it outlives its container."""
+"""Manages containers' writable layers.
+
+A *kept* layer is one that outlives its container, because a containerd lease protects it from garbage collection.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ from runtime.containerd.connection import Connection
 from runtime.errors import AlreadyExists, NotFound, NotPossible
 from runtime.written import remove_stale_files
 
-_LEASE = "kept-layer-"  # followed by the key; with Fairway's usual prefix, ImageSpaces would treat it as a leftover
+# The layer's key follows this prefix. ImageSpaces would treat a lease with Fairway's usual prefix as a leftover.
+_LEASE_PREFIX = "kept-layer-"
 
 
 class Layers:
@@ -38,7 +42,7 @@ class Layers:
         return (await self._connection.unary(method, request, api.MountsResponse)).mounts
 
     async def folder(self, key: str) -> Path | None:
-        """Returns the folder that holds what was written, if the snapshotter has one."""
+        """Returns the folder that holds the container's changes, if the snapshotter has one."""
         for mount in await self._mounts(key):
             if mount.type == "bind":
                 return Path(mount.source)
@@ -49,25 +53,28 @@ class Layers:
 
     async def keep(self, key: str) -> None:
         with suppress(AlreadyExists):
-            await self._connection.do("leases.v1.Leases/Create", api.CreateLeaseRequest(id=_LEASE + key))
+            await self._connection.do("leases.v1.Leases/Create", api.CreateLeaseRequest(id=_LEASE_PREFIX + key))
         resource = api.LeaseResource(id=key, type=f"snapshots/{self._snapshotter}")
-        request = api.AddLeaseResourceRequest(id=_LEASE + key, resource=resource)
+        request = api.AddLeaseResourceRequest(id=_LEASE_PREFIX + key, resource=resource)
         await self._connection.do("leases.v1.Leases/AddResource", request)
 
     async def kept(self) -> set[str]:
+        """Returns the keys of all kept layers."""
         return await self._leased_keys(api.ListLeasesRequest())
 
     async def _is_kept(self, key: str) -> bool:
-        return key in await self._leased_keys(api.ListLeasesRequest(filters=[f'id=="{_LEASE}{key}"']))
+        return key in await self._leased_keys(api.ListLeasesRequest(filters=[f'id=="{_LEASE_PREFIX}{key}"']))
 
     async def _leased_keys(self, request: api.ListLeasesRequest) -> set[str]:
         reply = await self._connection.unary("leases.v1.Leases/List", request, api.ListLeasesResponse)
-        return {lease.id.removeprefix(_LEASE) for lease in reply.leases if lease.id.startswith(_LEASE)}
+        return {lease.id.removeprefix(_LEASE_PREFIX) for lease in reply.leases if lease.id.startswith(_LEASE_PREFIX)}
 
     async def release(self, key: str) -> None:
         """Deletes a kept layer's lease. The layer is removed now, or together with the container that uses it."""
         with suppress(NotFound):
-            await self._connection.do("leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=_LEASE + key, sync=True))
+            await self._connection.do(
+                "leases.v1.Leases/Delete", api.DeleteLeaseRequest(id=_LEASE_PREFIX + key, sync=True)
+            )
 
     async def release_all(self) -> None:
         for key in await self.kept():

@@ -31,10 +31,10 @@ class OciRuntime:
     options: AnyMessage | None
 
 
-def installed_runtimes(named: Iterable[str]) -> list[str]:
+def installed_runtimes(configured: Iterable[str]) -> list[str]:
     """Returns runc and those configured runtimes that are installed and usable."""
-    kept = [name for name in dict.fromkeys((RUNC, *named)) if name == RUNC or shutil.which(program_of(name))]
-    return [name for name in kept if name != CRUN or not _in_both_hierarchies()]
+    installed = [name for name in dict.fromkeys((RUNC, *configured)) if name == RUNC or shutil.which(program_of(name))]
+    return [name for name in installed if name != CRUN or not _in_both_hierarchies()]
 
 
 def _in_both_hierarchies() -> bool:
@@ -52,7 +52,7 @@ def program_of(name: str) -> str:
     return f"containerd-shim-{name.removeprefix(SHIM_PREFIX).replace('.', '-')}"
 
 
-def find(name: str, named: Iterable[str], runc_root: Path, owner: int = 0) -> OciRuntime:
+def find(name: str, configured: Iterable[str], runc_root: Path, owner: int = 0) -> OciRuntime:
     """Returns the named runtime, or runc if `name` is empty.
 
     Each runtime keeps its state in a folder private to this daemon. `owner` owns the output pipes, so that the
@@ -60,7 +60,7 @@ def find(name: str, named: Iterable[str], runc_root: Path, owner: int = 0) -> Oc
     """
     if name in ("", RUNC):
         return OciRuntime(RUNC_SHIM, _options(runc_root, owner))
-    if name not in named:
+    if name not in configured:
         raise MissingFeature(f"runtime {name} is none of this host's: name it in containerd.runtimes of fairwayd.toml")
     program = shutil.which(program_of(name))
     if program is None:

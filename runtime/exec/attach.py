@@ -28,7 +28,7 @@ class AttachSession(ProcessSession):
     ) -> None:
         """Attaches to the output, or raises NotFound if there is none.
 
-        With `visiting`, a slow reader must not hold up the process.
+        Set `visiting` for a reader that must not hold up the process if it is slow.
         """
         super().__init__(connection, containers, container_id, "")
         self._logs = logs

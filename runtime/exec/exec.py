@@ -119,18 +119,18 @@ class ExecSession(ProcessSession):
         self._request = request
         self._folder: Path = settings.run_folder / "exec" / self._id
         self._readers: dict[str, fifo.FifoReader] = {}
-        self._reading: dict[str, trio.CancelScope] = {}
+        self._read_scopes: dict[str, trio.CancelScope] = {}
         self._pumping = False
-        self._pumped = trio.Event()
+        self._pump_done = trio.Event()
         self._send, self._receive = trio.open_memory_channel[tuple[str, bytes]](OUTPUT_CHUNKS_MAX)
         self._process: tuple[int, int] | None = None  # PID and start time
-        self._made = False
+        self._created = False
         self._closed = False
 
     async def start(self, nursery: trio.Nursery) -> ExecSession:
         """Starts the process and returns self. On failure, cleans up and raises RuntimeFailure."""
         try:
-            await self._make()
+            await self._create()
             process_id = await self._containers.start(self._container_id, self._id)
             self._process = (process_id, start_time(process_id))
             left_sessions.note_owner(self._folder, self._container_id, self._process)
@@ -153,11 +153,11 @@ class ExecSession(ProcessSession):
         with trio.move_on_after(CLOSE_WAIT_MS_MAX / 1000, shield=True) as scope:
             if self._process is not None and self._exit_code is None:
                 await trio.to_thread.run_sync(process_session.kill_session, *self._process)
-            if self._made:
+            if self._created:
                 await left_sessions.delete_process(self._connection, self._container_id, self._id)
             self._scope.cancel()
             if self._pumping:
-                await self._pumped.wait()
+                await self._pump_done.wait()
         if scope.cancelled_caught:
             log.warning("process %s of container %s is left", self._id, self._container_id)
         self._release()
@@ -170,7 +170,7 @@ class ExecSession(ProcessSession):
     ) -> None:
         await self.close()
 
-    async def _make(self) -> None:
+    async def _create(self) -> None:
         request = self._request
         streams = [STDOUT] if request.tty or request.merge_output else [STDOUT, STDERR]
         for stream in streams:
@@ -184,7 +184,7 @@ class ExecSession(ProcessSession):
             self._writer = fifo.FifoWriter(self._folder / "stdin")
             stdin = str(self._folder / "stdin")
         left_sessions.note_owner(self._folder, request.container_id)
-        self._made = True  # from here on containerd may know of it, even if the answer is lost
+        self._created = True  # from here on containerd may know the process, even if the reply is lost
         await self._connection.do(
             "tasks.v1.Tasks/Exec",
             api.ExecProcessRequest(
@@ -199,7 +199,10 @@ class ExecSession(ProcessSession):
         )
 
     async def _pump(self) -> None:
-        """Runs in the runtime's nursery: reads the output and waits for the end, until closed."""
+        """Forwards the output and waits for the process to exit, until the session is closed.
+
+        Runs in the runtime's nursery.
+        """
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -209,29 +212,29 @@ class ExecSession(ProcessSession):
                     self._exited.set()
                     # A background child may hold the output open forever, so silence now counts as EOF. Time spent
                     # waiting for our own consumer does not count.
-                    for scope in self._reading.values():
+                    for scope in self._read_scopes.values():
                         scope.deadline = trio.current_time() + DRAIN_WAIT_MS_MAX / 1000
         except* Exception as group:
             log.error("process %s: %s", self._id, group.exceptions[0])
         finally:
             self._exited.set()
             self._send.close()
-            self._pumped.set()
+            self._pump_done.set()
 
     async def _read(
         self, stream: str, reader: fifo.FifoReader, send: trio.MemorySendChannel[tuple[str, bytes]]
     ) -> None:
         async with send:
-            data = await self._next(stream, reader.read_after_open)
+            data = await self._read_chunk(stream, reader.read_after_open)
             while data:
                 await send.send((stream, data))
-                data = await self._next(stream, reader.read)
+                data = await self._read_chunk(stream, reader.read)
 
-    async def _next(self, stream: str, read: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def _read_chunk(self, stream: str, read: Callable[[], Awaitable[bytes]]) -> bytes:
         with trio.CancelScope() as scope:
             if self._exited.is_set():
                 scope.deadline = trio.current_time() + DRAIN_WAIT_MS_MAX / 1000
-            self._reading[stream] = scope
+            self._read_scopes[stream] = scope
             return await read()
         return b""
 
@@ -241,7 +244,7 @@ class ExecSession(ProcessSession):
             try:
                 reply = await self._connection.unary("tasks.v1.Tasks/Wait", request, api.WaitResponse, timeout_ms=None)
                 return reply.exit_status
-            except Unavailable:  # containerd restarts; the process goes on
+            except Unavailable:  # containerd is restarting; the process keeps running
                 await self._connection.wait_healthy()
             except RuntimeFailure as error:
                 log.debug("process %s: %s", self._id, error)

@@ -47,9 +47,9 @@ def find_leftovers(exec_folder: Path) -> list[Leftover]:
     return [Leftover(folder, _open_fifos(folder)) for folder in folders]
 
 
-async def end_leftovers(connection: Connection, left: Sequence[Leftover]) -> None:
-    """Kills what still runs of such sessions, and removes them. Waits for containerd."""
-    for session in left:
+async def end_leftovers(connection: Connection, leftovers: Sequence[Leftover]) -> None:
+    """Kills the sessions' remaining processes and removes the sessions. Waits until containerd is available."""
+    for session in leftovers:
         try:
             await _end(connection, session.folder)
         finally:
@@ -70,7 +70,7 @@ async def delete_process(connection: Connection, container_id: str, exec_id: str
             return
         except Unavailable:
             await connection.wait_healthy()
-        except RuntimeFailure:  # it runs, or its end has yet to be noticed
+        except RuntimeFailure:  # the process still runs, or containerd has not noticed its exit yet
             with suppress(RuntimeFailure):
                 await connection.do("tasks.v1.Tasks/Kill", kill)
             await trio.sleep(KILL_POLL_MS / 1000)
@@ -83,7 +83,7 @@ async def _end(connection: Connection, folder: Path) -> None:
         return
     if len(process) == 2:
         await trio.to_thread.run_sync(process_session.kill_session, int(process[0]), int(process[1]))
-    await connection.wait_healthy()  # however long that takes
+    await connection.wait_healthy()  # deliberately outside the timeout
     with trio.move_on_after(END_MS_MAX / 1000) as scope:
         await delete_process(connection, container_id, folder.name)
     if scope.cancelled_caught:

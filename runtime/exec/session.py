@@ -22,11 +22,11 @@ def kill_session(leader: int, leader_start_time: int) -> int:
 
     The kernel does not reuse the id of a session that has members, so a reused PID means that the session is empty.
     """
-    found_time = start_time(leader)
-    if leader <= 1 or found_time not in (0, leader_start_time):
+    actual_start_time = start_time(leader)
+    if leader <= 1 or actual_start_time not in (0, leader_start_time):
         return 0
     killed: set[int] = set()
-    for _ in range(ROUNDS_MAX):  # one may have forked meanwhile
+    for _ in range(ROUNDS_MAX):  # a process may have forked since the last round
         members = [pid for pid in _process_ids() if pid not in killed and _session_of(pid) == leader]
         if not members:
             break

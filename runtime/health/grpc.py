@@ -27,7 +27,7 @@ from h2.exceptions import ProtocolError
 
 ANSWER_BYTES_MAX = 64 << 10
 _READ_BYTES = 16 << 10
-_PREFIX_BYTES = 5  # compressed or not, length
+_PREFIX_BYTES = 5  # before each gRPC message: a compression flag and a 4-byte length
 _METHOD = "/grpc.health.v1.Health/Check"
 _STATUSES = {status.value[0]: status.name for status in grpc.StatusCode}
 
@@ -52,9 +52,9 @@ async def check(stream: trio.abc.Stream, authority: str, service: str, tls: bool
     message = health_pb2.HealthCheckRequest(service=service).SerializeToString()
     connection.send_headers(stream_id, headers)
     connection.send_data(stream_id, b"\0" + len(message).to_bytes(4, "big") + message, end_stream=True)
-    answer = _Answer()
+    response = _Response()
     try:
-        while not answer.ended:
+        while not response.ended:
             await stream.send_all(connection.data_to_send())
             data = await stream.receive_some(_READ_BYTES)
             if not data:
@@ -62,22 +62,22 @@ async def check(stream: trio.abc.Stream, authority: str, service: str, tls: bool
             if data.startswith(b"HTTP/1"):
                 return "the answer is not gRPC but HTTP/1"
             for event in connection.receive_data(data):
-                answer.take(connection, event)
+                response.take(connection, event)
     except ProtocolError as error:
         return f"the answer is not gRPC: {error}"
-    return answer.problem()
+    return response.problem()
 
 
-class _Answer:
+class _Response:
     def __init__(self) -> None:
         self.ended = False
         self._body = b""
-        self._said: dict[str, str] = {}
-        self._broken = ""
+        self._headers: dict[str, str] = {}
+        self._failure = ""
 
     def take(self, connection: H2Connection, event: Event) -> None:
         if isinstance(event, (ResponseReceived, TrailersReceived)):
-            self._said.update({str(name): str(value) for name, value in event.headers or ()})
+            self._headers.update({str(name): str(value) for name, value in event.headers or ()})
         elif isinstance(event, DataReceived):
             self._body += event.data or b""
             connection.acknowledge_received_data(event.flow_controlled_length or 0, event.stream_id or 0)
@@ -88,19 +88,19 @@ class _Answer:
         elif isinstance(event, (StreamReset, ConnectionTerminated)):
             self._end(f"the call was broken off (HTTP/2 error {event.error_code})")
 
-    def _end(self, broken: str) -> None:
+    def _end(self, failure: str) -> None:
         self.ended = True
-        self._broken = self._broken or broken
+        self._failure = self._failure or failure
 
     def problem(self) -> str:
-        if self._broken:
-            return self._broken
-        status = self._said.get("grpc-status", "")
+        if self._failure:
+            return self._failure
+        status = self._headers.get("grpc-status", "")
         if not status:
-            return f"the answer is not gRPC (HTTP {self._said.get(':status', 'without a status')})"
+            return f"the answer is not gRPC (HTTP {self._headers.get(':status', 'without a status')})"
         if status != "0":
             name = _STATUSES.get(int(status), status) if status.isdigit() else status
-            message = unquote(self._said.get("grpc-message", ""))[:200]
+            message = unquote(self._headers.get("grpc-message", ""))[:200]
             return f"{name}: {message}" if message else name
         try:
             answer = health_pb2.HealthCheckResponse.FromString(self._body[_PREFIX_BYTES:])
@@ -111,5 +111,5 @@ class _Answer:
 
 
 def _status_name(number: int) -> str:
-    known = health_pb2.HealthCheckResponse.ServingStatus
-    return str(known.Name(number)) if number in known.values() else str(number)
+    statuses = health_pb2.HealthCheckResponse.ServingStatus
+    return str(statuses.Name(number)) if number in statuses.values() else str(number)

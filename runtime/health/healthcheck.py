@@ -34,7 +34,7 @@ class Excuse:
     """Explains why a container should keep running although its check fails."""
 
     reason: str
-    is_starting: bool = False  # it does not count as unhealthy yet
+    is_starting: bool = False  # the container counts as starting, not yet as unhealthy
     is_last_resort: bool = False  # replaces another excuse only after the retries are used up
 
 
@@ -55,13 +55,14 @@ async def run_healthcheck(
     state = HealthState(started_ms=_now_ms(), health=health)
     report(HealthReport(state.health, ""))
     excuse: Excuse | None = None
-    reported: tuple[int, Excuse | None] = state.health, None
+    last_verdict: tuple[int, Excuse | None] = state.health, None
     unexcused_count = 0
     while True:
         await trio.sleep(health_plan.wait_ms(check, state, _now_ms()) / 1000)
         try:
             code, output = await probe(check.command, check.timeout_ms)
-            passed, message = code == 0, f"exit code {code}: {_readable(output)}"
+            passed = code == 0
+            message = f"exit code {code}: {_readable(output)}"
         except NotFound:
             return
         except Unavailable as error:
@@ -71,16 +72,17 @@ async def run_healthcheck(
             passed = False
             message = f"no answer within {check.timeout_ms} ms"
         except RuntimeFailure as error:
-            passed, message = False, str(error)
+            passed = False
+            message = str(error)
         state = health_plan.after_probe(check, state, passed, _now_ms())
-        found = find_excuse(passed) if find_excuse is not None else None
-        applies_now = passed or (found is not None and not (found.is_last_resort and excuse))
+        new_excuse = find_excuse(passed) if find_excuse is not None else None
+        applies_now = passed or (new_excuse is not None and not (new_excuse.is_last_resort and excuse))
         unexcused_count = 0 if applies_now else unexcused_count + 1
         if applies_now or unexcused_count >= check.retries:
-            excuse = found
+            excuse = new_excuse
         verdict = state.health, excuse if state.health == Health.HEALTH_UNHEALTHY else None
-        if verdict != reported:
-            reported = verdict
+        if verdict != last_verdict:
+            last_verdict = verdict
             report(_report_of(*verdict, message))
 
 

@@ -36,14 +36,14 @@ async def get(
             headers=[*headers, *(header for header in defaults if header[0].lower() not in overridden)],
         )
         await stream.send_all(connection.send(request) + connection.send(h11.EndOfMessage()))
-        return await _answer(stream, connection, body_bytes_max)
+        return await _read_response(stream, connection, body_bytes_max)
     except h11.RemoteProtocolError as error:
         raise HttpFailure(f"the answer is not HTTP: {error}") from error
     except h11.LocalProtocolError as error:
         raise HttpFailure(f"no such request can be made: {error}") from error
 
 
-async def _answer(stream: trio.abc.Stream, connection: h11.Connection, body_bytes_max: int) -> tuple[int, bytes]:
+async def _read_response(stream: trio.abc.Stream, connection: h11.Connection, body_bytes_max: int) -> tuple[int, bytes]:
     status = 0
     body = b""
     while True:

@@ -38,13 +38,13 @@ class HealthState:
     failures: int = 0  # consecutive, excluding the start period
 
 
-def effective(own: Healthcheck | None, image: Healthcheck | None) -> Check | None:
+def effective(service: Healthcheck | None, image: Healthcheck | None) -> Check | None:
     """Merges the service's check over the image's. Returns None if there is no test or it is ["NONE"].
 
     Raises InvalidRequest unless the test begins with CMD, CMD-SHELL or NONE.
     """
     check = Healthcheck()
-    for source in (image, own):
+    for source in (image, service):
         if source is not None:
             if source.test:
                 del check.test[:]

@@ -33,7 +33,7 @@ class Pace:
     timeout_ms: int
     failures: int
     successes: int
-    holds: bool = True  # a task that flaps must pass for longer
+    holds: bool = True  # whether a task that flaps needs more successes to be ready again
 
 
 PACES = {
@@ -46,10 +46,10 @@ PACES = {
 
 @dataclass(frozen=True)
 class ProbeState:
-    verdict: bool | None = None  # None: it has never passed
+    verdict: bool | None = None  # None until the probe first passes
     failures: int = 0  # in a row
     successes: int = 0  # in a row
-    flaps: int = 0  # how often readiness was lost soon after it was won
+    flaps: int = 0  # how often the task lost readiness soon after becoming ready
     passed_since_ms: int = 0
 
 
@@ -73,28 +73,28 @@ def wait_ms(kind: Kind, pace: Pace, state: ProbeState) -> int:
 
 def successes_needed(pace: Pace, state: ProbeState) -> int:
     """Returns how many consecutive successes a failing probe needs to pass."""
-    longest = max(pace.successes, HOLD_MS_MAX // pace.interval_ms if pace.holds else 0)
-    return min(pace.successes << max(state.flaps - 1, 0), longest)
+    successes_max = max(pace.successes, HOLD_MS_MAX // pace.interval_ms if pace.holds else 0)
+    return min(pace.successes << max(state.flaps - 1, 0), successes_max)
 
 
 def after_probe(kind: Kind, pace: Pace, state: ProbeState, passed: bool, now_ms: int) -> ProbeState:
     """Returns the state after a probe. For start and live probes, a False verdict is final."""
     if passed:
         successes = state.successes + 1
-        after = replace(state, successes=successes, failures=0)
+        new_state = replace(state, successes=successes, failures=0)
         if state.verdict is not True and successes >= successes_needed(pace, state):
-            return replace(after, verdict=True, passed_since_ms=now_ms)
-        return after
+            return replace(new_state, verdict=True, passed_since_ms=now_ms)
+        return new_state
     failures = state.failures + 1
-    after = replace(state, failures=failures, successes=0)
+    new_state = replace(state, failures=failures, successes=0)
     if failures < pace.failures or state.verdict is False:
-        return after
+        return new_state
     if kind is not Kind.READY:
-        return replace(after, verdict=False)
+        return replace(new_state, verdict=False)
     if state.verdict is None:
-        return after  # it has never been ready, and nothing is lost
+        return new_state  # the task has never been ready, so this is not a flap
     steady = now_ms - state.passed_since_ms >= STEADY_MS
-    return replace(after, verdict=False, flaps=1 if steady else min(state.flaps + 1, FLAPS_MAX))
+    return replace(new_state, verdict=False, flaps=1 if steady else min(state.flaps + 1, FLAPS_MAX))
 
 
 def is_over(kind: Kind, state: ProbeState) -> bool:

@@ -41,18 +41,18 @@ class ProbeTarget:
     address: str
     connect: Connect
     execute: Execute
-    seats: trio.CapacityLimiter  # shared by all probes on the host
+    seats: trio.CapacityLimiter  # limits concurrency; shared by all probes on the host
 
 
 async def run_probe(
     kind: Kind,
     probe: Probe,
-    way: ProbeTarget,
-    note: Callable[[ProbeState, str], None],
+    target: ProbeTarget,
+    report: Callable[[ProbeState, str], None],
     state: ProbeState | None = None,
     holds: bool = True,
 ) -> None:
-    """Probes repeatedly, passing each new state and failure message ("" on success) to `note`.
+    """Probes repeatedly, passing each new state and failure message ("" on success) to `report`.
 
     Returns when the verdict is final or the container is gone. Skips a probe if containerd is unavailable.
     """
@@ -60,27 +60,27 @@ async def run_probe(
     state = state or ProbeState()
     while True:
         try:
-            async with way.seats:
-                failure = await probe_once(probe, way, pace.timeout_ms)
+            async with target.seats:
+                failure = await probe_once(probe, target, pace.timeout_ms)
         except NotFound:
             return
         except Unavailable as error:
             log.debug("a probe is left out: %s", error)
         else:
             state = probe_plan.after_probe(kind, pace, state, not failure, int(trio.current_time() * 1000))
-            note(state, failure)
+            report(state, failure)
             if probe_plan.is_over(kind, state):
                 return
         await trio.sleep(probe_plan.wait_ms(kind, pace, state) / 1000)
 
 
-async def probe_once(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
+async def probe_once(probe: Probe, target: ProbeTarget, timeout_ms: int) -> str:
     """Returns a failure message, or "" on success. Propagates containerd's NotFound and Unavailable."""
     message = f"no answer within {timeout_ms} ms"
     # `execute` applies its own timeout, because it can tell a slow command from a slow containerd.
     with trio.move_on_after(math.inf if probe.exec else timeout_ms / 1000):
         try:
-            message = await _probe(probe, way, timeout_ms)
+            message = await _probe(probe, target, timeout_ms)
         except (NotFound, Unavailable):
             raise
         except TimedOut:
@@ -94,35 +94,35 @@ async def probe_once(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
     return f"{_describe_probe(probe)}: {message}"[:WORDS_CHARACTERS_MAX] if message else ""
 
 
-async def _probe(probe: Probe, way: ProbeTarget, timeout_ms: int) -> str:
+async def _probe(probe: Probe, target: ProbeTarget, timeout_ms: int) -> str:
     if probe.exec:
-        code, output = await way.execute(probe.exec, timeout_ms)
+        code, output = await target.execute(probe.exec, timeout_ms)
         text = output.decode(errors="replace").strip()
         return f"exit code {code}{': ' if text else ''}{text}" if code else ""
-    async with await way.connect(_port(probe)) as stream:
+    async with await target.connect(_port(probe)) as stream:
         if probe.HasField("http"):
-            return await _http(probe, way, stream)
+            return await _http(probe, target, stream)
         if probe.HasField("grpc"):
-            return await _grpc(probe, way, stream)
+            return await _grpc(probe, target, stream)
     return ""
 
 
-async def _http(probe: Probe, way: ProbeTarget, plain: trio.abc.Stream) -> str:
+async def _http(probe: Probe, target: ProbeTarget, tcp_stream: trio.abc.Stream) -> str:
     settings = probe.http
-    stream: trio.abc.Stream = http_get.wrap_tls(plain) if settings.tls else plain
+    stream: trio.abc.Stream = http_get.wrap_tls(tcp_stream) if settings.tls else tcp_stream
     headers = [(header.name, header.value) for header in settings.headers]
-    status, _ = await http_get.get(stream, f"{way.address}:{settings.port}", settings.path or "/", headers)
+    status, _ = await http_get.get(stream, f"{target.address}:{settings.port}", settings.path or "/", headers)
     low = settings.status_min or STATUS_MIN
     high = settings.status_max or settings.status_min or STATUS_MAX
     return "" if low <= status <= high else f"HTTP {status}"
 
 
-async def _grpc(probe: Probe, way: ProbeTarget, plain: trio.abc.Stream) -> str:
+async def _grpc(probe: Probe, target: ProbeTarget, tcp_stream: trio.abc.Stream) -> str:
     from runtime.health import grpc as grpc_health  # h2 takes some megabytes, and few tasks need it
 
     settings = probe.grpc
-    stream: trio.abc.Stream = http_get.wrap_tls(plain, ["h2"]) if settings.tls else plain
-    return await grpc_health.check(stream, f"{way.address}:{settings.port}", settings.service, settings.tls)
+    stream: trio.abc.Stream = http_get.wrap_tls(tcp_stream, ["h2"]) if settings.tls else tcp_stream
+    return await grpc_health.check(stream, f"{target.address}:{settings.port}", settings.service, settings.tls)
 
 
 def _port(probe: Probe) -> int:

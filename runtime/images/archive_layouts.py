@@ -26,7 +26,7 @@ class Members(Protocol):
     def has(self, name: str) -> bool: ...
     def document(self, name: str) -> bytes: ...
     def part(self, name: str) -> Any: ...
-    def chunks(self, part: Any) -> Any: ...
+    def chunks(self, location: Any) -> Any: ...
 
 
 @dataclass(frozen=True)
@@ -42,23 +42,23 @@ class ArchiveImage:
 def images(archive: Members, name: str | None, architecture: str) -> list[ArchiveImage]:
     """Returns the archive's images. Raises InvalidImage, WrongArchitecture, or InvalidRequest for a bad name.
 
-    `name` replaces the archive's own, and then the archive may hold one image only.
+    `name` overrides the name in the archive, which must then hold only one image.
     """
     if archive.has("index.json"):
-        found = _from_layout(archive, architecture)
+        archive_images = _from_layout(archive, architecture)
     elif archive.has("manifest.json"):
-        found = _from_docker(archive)
+        archive_images = _from_docker(archive)
     else:
         raise InvalidImage("this is not an image archive: it has neither index.json nor manifest.json")
-    if not found:
+    if not archive_images:
         raise InvalidImage("the archive holds no image")
     if name:
-        if len({image.manifest.digest for image in found}) > 1:
-            raise InvalidRequest(f"the archive holds {len(found)} images: they cannot all be named {name}")
-        found = [replace(found[0], name=name)]
-    if not all(image.name for image in found):
+        if len({image.manifest.digest for image in archive_images}) > 1:
+            raise InvalidRequest(f"the archive holds {len(archive_images)} images: they cannot all be named {name}")
+        archive_images = [replace(archive_images[0], name=name)]
+    if not all(image.name for image in archive_images):
         raise InvalidRequest("the archive does not name its image: give it a name")
-    return [replace(image, name=normalise_reference(image.name)) for image in found]
+    return [replace(image, name=normalise_reference(image.name)) for image in archive_images]
 
 
 def _from_layout(archive: Members, architecture: str) -> list[ArchiveImage]:
@@ -70,13 +70,13 @@ def _from_layout(archive: Members, architecture: str) -> list[ArchiveImage]:
     groups: dict[str, list[dict[str, Any]]] = {}
     for entry in _image_entries(entries):
         groups.setdefault(_name_in(entry), []).append(entry)
-    found = []
+    archive_images = []
     for name, group in groups.items():
         entry = image_model.choose_platform(group, architecture)
-        image = _of_entry(archive, entry, architecture, INDEX_DEPTH_MAX)
+        image = _image_of_entry(archive, entry, architecture, INDEX_DEPTH_MAX)
         names = [name] if name else tags.get(image.manifest.config.digest, [""])
-        found += [replace(image, name=tag) for tag in names]
-    return found
+        archive_images += [replace(image, name=tag) for tag in names]
+    return archive_images
 
 
 def _image_entries(entries: list[Any]) -> list[dict[str, Any]]:
@@ -107,7 +107,7 @@ def _docker_tags(archive: Members) -> dict[str, list[str]]:
     return tags
 
 
-def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_left: int) -> ArchiveImage:
+def _image_of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_left: int) -> ArchiveImage:
     """Follows indexes within the index down to a manifest for this host."""
     blob = image_model.parse_blob(entry, "an entry of the index")
     data = _checked_document(archive, blob)
@@ -116,10 +116,10 @@ def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_
     if kind in image_model.INDEX_TYPES or "manifests" in document:
         if depth_left == 0:
             raise InvalidImage(f"the archive's indexes are nested deeper than {INDEX_DEPTH_MAX}")
-        inner = _image_entries(document.get("manifests") or [])
-        exported = [item for item in inner if _is_exported(archive, item)]
-        chosen = image_model.choose_platform(exported or inner, architecture)
-        return _of_entry(archive, chosen, architecture, depth_left - 1)
+        entries = _image_entries(document.get("manifests") or [])
+        exported = [item for item in entries if _is_exported(archive, item)]
+        platform_entry = image_model.choose_platform(exported or entries, architecture)
+        return _image_of_entry(archive, platform_entry, architecture, depth_left - 1)
     manifest = image_model.parse_manifest(data, blob.media_type)
     documents = {manifest.digest: data, manifest.config.digest: _checked_document(archive, manifest.config)}
     members = {layer.digest: _member(layer.digest) for layer in manifest.layers}
@@ -127,8 +127,11 @@ def _of_entry(archive: Members, entry: dict[str, Any], architecture: str, depth_
 
 
 def _is_exported(archive: Members, entry: dict[str, Any]) -> bool:
-    """Returns whether the archive has the entry's image. Docker saves the index of all platforms, perhaps with their
-    manifests, but the configuration and layers of only those that it has pulled."""
+    """Returns whether the archive contains the entry's image.
+
+    Docker saves the index of all platforms, and perhaps their manifests, but it saves the configuration and layers only
+    for the platforms that it has pulled.
+    """
     member = _member(str(entry.get("digest")))
     if not archive.has(member):
         return False
@@ -161,13 +164,13 @@ def _docker_entries(archive: Members) -> list[dict[str, Any]]:
 
 def _from_docker(archive: Members) -> list[ArchiveImage]:
     """Reads a `docker save` archive, which lists layers by path, and builds the manifests that containerd needs."""
-    found = []
+    archive_images = []
     for entry in _docker_entries(archive):
         config_data = archive.document(str(entry.get("Config", "")))
-        claimed = str(entry.get("Config", "")).rpartition("/")[2].removesuffix(".json")
+        claimed_digest = str(entry.get("Config", "")).rpartition("/")[2].removesuffix(".json")
         digest = image_model.digest_of(config_data)
-        if len(claimed) == 64 and digest != f"sha256:{claimed}":
-            raise InvalidImage(f"the configuration {claimed} does not match its digest: the archive is damaged")
+        if len(claimed_digest) == 64 and digest != f"sha256:{claimed_digest}":
+            raise InvalidImage(f"the configuration {claimed_digest} does not match its digest: the archive is damaged")
         config = image_model.parse_config(config_data)
         paths = [str(path) for path in entry.get("Layers") or []]
         if len(paths) != len(config.diff_ids):
@@ -179,20 +182,20 @@ def _from_docker(archive: Members) -> list[ArchiveImage]:
         documents = {manifest.digest: data, digest: config_data}
         members = {layer.digest: path for layer, path in zip(layers, paths, strict=True)}
         names = [name for name in entry.get("RepoTags") or [] if isinstance(name, str)] or [""]
-        found += [ArchiveImage(name, manifest, documents, members) for name in names]
-    return found
+        archive_images += [ArchiveImage(name, manifest, documents, members) for name in names]
+    return archive_images
 
 
 def _docker_layer(archive: Members, path: str, diff_id: str) -> Blob:
     """Returns a layer's descriptor. The digest is the diff ID, unless the layer is compressed and must be hashed."""
-    part = archive.part(path)
-    first = next(iter(archive.chunks(part)), b"")
-    if not first.startswith(b"\x1f\x8b"):
-        return Blob(diff_id, part.size_bytes, image_model.LAYER_TAR)
+    member = archive.part(path)
+    first_chunk = next(iter(archive.chunks(member)), b"")
+    if not first_chunk.startswith(b"\x1f\x8b"):
+        return Blob(diff_id, member.size_bytes, image_model.LAYER_TAR)
     digest = hashlib.sha256()
-    for data in archive.chunks(part):
+    for data in archive.chunks(member):
         digest.update(data)
-    return Blob(f"sha256:{digest.hexdigest()}", part.size_bytes, f"{image_model.LAYER_TAR}+gzip")
+    return Blob(f"sha256:{digest.hexdigest()}", member.size_bytes, f"{image_model.LAYER_TAR}+gzip")
 
 
 def _manifest_document(config: Blob, layers: list[Blob]) -> bytes:

@@ -40,57 +40,57 @@ class Part:
 class Archive:
     """Reads an open archive's members by their normalised names."""
 
-    def __init__(self, file: IO[bytes], parts: dict[str, Part]) -> None:
+    def __init__(self, file: IO[bytes], locations: dict[str, Part]) -> None:
         self._file = file
-        self._parts = parts
+        self._locations = locations
 
     def has(self, name: str) -> bool:
-        return name in self._parts
+        return name in self._locations
 
     def part(self, name: str) -> Part:
         """Locates a member. Raises InvalidImage if it is missing."""
-        found = self._parts.get(posixpath.normpath(name))
-        if found is None:
+        location = self._locations.get(posixpath.normpath(name))
+        if location is None:
             raise InvalidImage(f"the archive lacks {name}; it is damaged or was not written completely")
-        return found
+        return location
 
     def document(self, name: str) -> bytes:
         """Reads a small member into memory."""
-        part = self.part(name)
-        if part.size_bytes > image_model.DOCUMENT_BYTES_MAX:
-            raise InvalidImage(f"{name} has {part.size_bytes} bytes, more than a document may have")
-        return b"".join(self.chunks(part))
+        location = self.part(name)
+        if location.size_bytes > image_model.DOCUMENT_BYTES_MAX:
+            raise InvalidImage(f"{name} has {location.size_bytes} bytes, more than a document may have")
+        return b"".join(self.chunks(location))
 
-    def chunks(self, part: Part) -> Iterator[bytes]:
+    def chunks(self, location: Part) -> Iterator[bytes]:
         """Yields a member's bytes. Raises InvalidImage if the archive is truncated."""
-        self._file.seek(part.offset_bytes)
-        left = part.size_bytes
-        while left > 0:
-            data = self._file.read(min(CHUNK_BYTES, left))
+        self._file.seek(location.offset_bytes)
+        remaining_bytes = location.size_bytes
+        while remaining_bytes > 0:
+            data = self._file.read(min(CHUNK_BYTES, remaining_bytes))
             if not data:
                 raise InvalidImage("the archive ends early: it is truncated")
-            left -= len(data)
+            remaining_bytes -= len(data)
             yield data
 
 
 @asynccontextmanager
 async def open_archive(
-    path: Path, folder: Path, unpacked: Callable[[int], None] | None = None
+    path: Path, folder: Path, on_progress: Callable[[int], None] | None = None
 ) -> AsyncIterator[Archive]:
     """Opens an archive, first decompressing a gzipped one to a temporary file in `folder`.
 
-    `unpacked` receives the size so far and may raise to abort. Raises InvalidImage, or OSError on a full disk.
+    `on_progress` receives the size so far and may raise to abort. Raises InvalidImage, or OSError on a full disk.
     """
-    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_ensure_folder(folder)) as spare:
+    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_ensure_folder(folder)) as temporary:
         file: IO[bytes] = raw
         if raw.read(2) == GZIP_MAGIC:
-            file = spare
+            file = temporary
             raw.seek(0)
             source = gzip.GzipFile(fileobj=raw)
             while data := await trio.to_thread.run_sync(_read_unpacked, source):
-                if unpacked is not None:
-                    unpacked(source.tell())
-                await trio.to_thread.run_sync(spare.write, data)
+                if on_progress is not None:
+                    on_progress(source.tell())
+                await trio.to_thread.run_sync(temporary.write, data)
         yield Archive(file, await trio.to_thread.run_sync(_index, file))
 
 
@@ -130,7 +130,7 @@ def _read_unpacked(source: gzip.GzipFile) -> bytes:
 def _index(file: IO[bytes]) -> dict[str, Part]:
     """Locates every regular file, and resolves the links that `docker save` writes."""
     file.seek(0)
-    parts: dict[str, Part] = {}
+    locations: dict[str, Part] = {}
     links: dict[str, str] = {}
     size_bytes = _size_bytes(file)
     try:
@@ -144,7 +144,7 @@ def _index(file: IO[bytes]) -> dict[str, Part]:
                 if member.isreg():
                     if member.offset_data + member.size > size_bytes:
                         raise InvalidImage("the archive ends early: it is truncated")
-                    parts[name] = Part(member.offset_data, member.size)
+                    locations[name] = Part(member.offset_data, member.size)
                 elif member.issym():
                     links[name] = posixpath.normpath(f"{posixpath.dirname(name)}/{member.linkname}")
                 elif member.islnk():
@@ -152,9 +152,9 @@ def _index(file: IO[bytes]) -> dict[str, Part]:
     except tarfile.TarError as error:
         raise InvalidImage(f"this is not an image archive, or it is truncated: {error}") from None
     for name, target in links.items():
-        if target in parts:
-            parts.setdefault(name, parts[target])
-    return parts
+        if target in locations:
+            locations.setdefault(name, locations[target])
+    return locations
 
 
 def _size_bytes(file: IO[bytes]) -> int:

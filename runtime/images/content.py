@@ -18,7 +18,7 @@ from runtime.images.content_files import SIZE_BYTES_MIN, ContentFiles
 from runtime.images.manifests import Blob
 
 CHUNK_BYTES_MAX = 256 * 1024  # per message; measured to be a third faster than 1 MiB
-READ_AHEAD_MAX = 8  # chunks of the source that are held while containerd writes
+READ_AHEAD_MAX = 8  # chunks that are buffered while containerd writes
 FILE_CHUNK_BYTES = 1 << 20  # per read or write
 ABORT_WAIT_MS = 5_000
 LOCKED_WAIT_MS_MAX = 10_000
@@ -49,7 +49,7 @@ class ContentStore:
     async def read(self, digest: str, offset_bytes: int = 0) -> AsyncGenerator[bytes, None]:
         """Yields the blob's bytes from an offset. Raises NotFound."""
         file = await self._files.opened(digest)
-        if file is not None and await self.has(digest):  # in our namespace as well
+        if file is not None and await self.has(digest):  # the blob must also exist in our containerd namespace
             with file:
                 file.seek(offset_bytes)
                 while data := await trio.to_thread.run_sync(file.read, FILE_CHUNK_BYTES):
@@ -153,21 +153,21 @@ class ContentStore:
     ) -> None:
         """Writes the blob directly to containerd's file. containerd verifies it on commit."""
         offset = 0
-        gathered = list[bytes]()
-        gathered_bytes = 0
+        batch = list[bytes]()
+        batch_bytes = 0
         with file:
-            async with _read_ahead(chunks) as ahead:
-                async for chunk in ahead:
+            async with _read_ahead(chunks) as prefetched:
+                async for chunk in prefetched:
                     offset += len(chunk)
                     _check_size(blob, offset)
-                    gathered.append(chunk)
-                    gathered_bytes += len(chunk)
-                    if gathered_bytes >= FILE_CHUNK_BYTES:
-                        await trio.to_thread.run_sync(_append, file, gathered)
-                        gathered = []
-                        gathered_bytes = 0
-            await trio.to_thread.run_sync(_append, file, gathered)
-        _check_size(blob, offset, whole=True)
+                    batch.append(chunk)
+                    batch_bytes += len(chunk)
+                    if batch_bytes >= FILE_CHUNK_BYTES:
+                        await trio.to_thread.run_sync(_append, file, batch)
+                        batch = []
+                        batch_bytes = 0
+            await trio.to_thread.run_sync(_append, file, batch)
+        _check_size(blob, offset, complete=True)
 
         async def commit() -> None:
             async with self._connection.exchange(_METHOD, api.WriteContentResponse, lease=lease) as send:
@@ -182,9 +182,9 @@ class ContentStore:
         fields: dict[str, Any] = {"ref": reference, "total": blob.size_bytes, "expected": blob.digest}
         async with (
             self._connection.exchange(_METHOD, api.WriteContentResponse, lease=lease) as send,
-            _read_ahead(chunks) as ahead,
+            _read_ahead(chunks) as prefetched,
         ):
-            async for chunk in ahead:
+            async for chunk in prefetched:
                 _check_size(blob, offset + len(chunk))
                 view = memoryview(chunk)
                 for start in range(0, len(chunk), CHUNK_BYTES_MAX):
@@ -192,7 +192,7 @@ class ContentStore:
                     # Wait for each reply, since grpc.aio loses the status if a write hits a closed stream.
                     await send(api.WriteContentRequest(action=_WRITE, offset=offset, data=data, **fields))
                     offset += len(data)
-            _check_size(blob, offset, whole=True)
+            _check_size(blob, offset, complete=True)
             await self._commit(send, reference, blob, labels)
 
     async def _commit(self, send: Exchange, reference: str, blob: Blob, labels: Mapping[str, str]) -> None:
@@ -209,9 +209,9 @@ class ContentStore:
 def _append(file: BinaryIO, chunks: list[bytes]) -> None:
     try:
         for chunk in chunks:
-            left = memoryview(chunk)
-            while left:
-                left = left[file.write(left) :]
+            remaining = memoryview(chunk)
+            while remaining:
+                remaining = remaining[file.write(remaining) :]
     except OSError as error:
         message = f"containerd's content cannot be written: {error.strerror}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -219,11 +219,11 @@ def _append(file: BinaryIO, chunks: list[bytes]) -> None:
         raise RuntimeFailure(message) from error
 
 
-def _check_size(blob: Blob, come_bytes: int, whole: bool = False) -> None:
-    if come_bytes > blob.size_bytes:
+def _check_size(blob: Blob, received_bytes: int, complete: bool = False) -> None:
+    if received_bytes > blob.size_bytes:
         raise InvalidImage(f"blob {blob.digest} has more than {blob.size_bytes} bytes")
-    if whole and come_bytes != blob.size_bytes:
-        raise InvalidImage(f"blob {blob.digest} has {come_bytes} bytes instead of {blob.size_bytes}")
+    if complete and received_bytes != blob.size_bytes:
+        raise InvalidImage(f"blob {blob.digest} has {received_bytes} bytes instead of {blob.size_bytes}")
 
 
 class _ReadAhead:

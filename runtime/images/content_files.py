@@ -17,7 +17,7 @@ from runtime.containerd.connection import Connection
 from runtime.errors import RuntimeFailure
 from runtime.images import manifests as image_model
 
-SIZE_BYTES_MIN = 1 << 20  # smaller ones are not worth it
+SIZE_BYTES_MIN = 1 << 20  # direct access is not worth it for smaller blobs
 _CONTENT_PLUGIN = "io.containerd.content.v1"
 
 
@@ -26,23 +26,23 @@ class ContentFiles:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._known = False
+        self._root_queried = False
         self._root: Path | None = None
 
     async def opened(self, digest: str) -> BinaryIO | None:
         """Opens a large blob for reading."""
         root = await self._folder()
-        if root is None or not image_model.is_digest(digest):  # it becomes part of a path
+        if root is None or not image_model.is_digest(digest):  # the digest becomes part of a path
             return None
         return await trio.to_thread.run_sync(_open, root / "blobs" / digest.replace(":", "/"))
 
     async def begun(self, reference: str) -> BinaryIO | None:
         """Opens the data file of the write that was started under `reference`."""
         root = await self._folder()
-        return None if root is None else await trio.to_thread.run_sync(_open_begun, root / "ingest", reference)
+        return None if root is None else await trio.to_thread.run_sync(_open_ingest_file, root / "ingest", reference)
 
     async def _folder(self) -> Path | None:
-        if not self._known:
+        if not self._root_queried:
             request = api.PluginsRequest(filters=[f"type=={_CONTENT_PLUGIN}"])
             try:
                 reply = await self._connection.unary(
@@ -52,7 +52,7 @@ class ContentFiles:
                 return None
             roots = [plugin.exports.get("root", "") for plugin in reply.plugins]
             self._root = Path(roots[0]) if len(roots) == 1 and roots[0].startswith("/") else None
-            self._known = True
+            self._root_queried = True
         return self._root
 
 
@@ -65,15 +65,15 @@ def _open(path: Path) -> BinaryIO | None:
     return None
 
 
-def _open_begun(folder: Path, reference: str) -> BinaryIO | None:
+def _open_ingest_file(folder: Path, reference: str) -> BinaryIO | None:
     """Finds a write by its `ref` file, since folder names hash a namespace number that only containerd knows."""
     try:
         for entry in folder.iterdir():
             try:
-                found = (entry / "ref").read_text().endswith(f"/{reference}")
+                is_match = (entry / "ref").read_text().endswith(f"/{reference}")
             except OSError:  # it has just been removed
                 continue
-            if found and (entry / "data").stat().st_size == 0:
+            if is_match and (entry / "data").stat().st_size == 0:
                 return (entry / "data").open("r+b", buffering=0)
     except OSError:
         pass

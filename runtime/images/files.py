@@ -1,7 +1,7 @@
 """Reads an image's files without leaving a mount behind.
 
-The view is mounted in the mount namespace of a thread that lives only for this (mount_namespaces(7)): when
-the thread ends, even by SIGKILL of the daemon, the kernel takes the mount with it.
+A read-only snapshot of the image (a *view*) is mounted in the private mount namespace of a short-lived thread
+(mount_namespaces(7)). The kernel removes the mount when the thread ends, even if the daemon gets SIGKILL.
 """
 
 from __future__ import annotations
@@ -40,38 +40,38 @@ class ViewMount:
 
 
 async def with_view(mounts: Sequence[ViewMount], work_folder: Path, function: Callable[[Path], T]) -> T:
-    """Calls `function(root of the image)` in a thread; raises what it raises, OSError if mounting fails.
+    """Mounts the view, and calls `function` with its root folder in a thread. Raises OSError if mounting fails.
 
-    Cancellation waits for it. The paths mean nothing outside of `function`, and links in the image point
-    anywhere: read with `read_text_in_root`, or check.
+    Cancellation waits for `function`. The paths are valid only inside it. Symlinks in the image may point anywhere, so
+    read with `read_text_in_root` or check them.
     """
     return await trio.to_thread.run_sync(_in_own_thread, mounts, work_folder, function)
 
 
 def read_text_in_root(root: Path, path: str) -> str:
     """Reads a small file, or returns "" if it is missing. Symlinks resolve within the root."""
-    folder: list[str] = []
-    pending = [part for part in path.split("/") if part]
+    resolved: list[str] = []
+    pending = [component for component in path.split("/") if component]
     links = 0
     while pending:
-        part = pending.pop(0)
-        if part in ("", "."):
+        component = pending.pop(0)
+        if component in ("", "."):
             continue
-        if part == "..":
-            folder = folder[:-1]
+        if component == "..":
+            resolved = resolved[:-1]
             continue
-        here = root.joinpath(*folder, part)
-        if here.is_symlink():
+        candidate = root.joinpath(*resolved, component)
+        if candidate.is_symlink():
             links += 1
             if links > LINKS_MAX:
                 return ""
-            target = str(here.readlink())
+            target = str(candidate.readlink())
             if target.startswith("/"):
-                folder = []
+                resolved = []
             pending = target.split("/") + pending
         else:
-            folder.append(part)
-    final = root.joinpath(*folder)
+            resolved.append(component)
+    final = root.joinpath(*resolved)
     if not final.is_file():
         return ""
     with final.open("rb") as file:
@@ -112,22 +112,22 @@ def _mount_privately(mounts: Sequence[ViewMount], root: Path) -> None:
         return
     # Mount options must fit in one page, so use relative paths for the layers. After unshare, chdir affects only this
     # thread.
-    options, base = _shortened(view.options)
+    options, base = _with_relative_layers(view.options)
     os.chdir(base)
     data = ",".join(options).encode()
     _check(library.mount(b"overlay", os.fsencode(root), b"overlay", MS_RDONLY, data), "the view")
 
 
-def _shortened(options: Sequence[str]) -> tuple[list[str], str]:
-    kept = [option for option in options if option not in ("ro", "rw")]
-    for index, option in enumerate(kept):
+def _with_relative_layers(options: Sequence[str]) -> tuple[list[str], str]:
+    result = [option for option in options if option not in ("ro", "rw")]
+    for index, option in enumerate(result):
         if option.startswith("lowerdir="):
             layers = option.removeprefix("lowerdir=").split(":")
             base = os.path.commonpath(layers)
             names = [os.path.relpath(layer, base) for layer in layers]
-            kept[index] = "lowerdir=" + ":".join(names)
-            return kept, base
-    return kept, "/"
+            result[index] = "lowerdir=" + ":".join(names)
+            return result, base
+    return result, "/"
 
 
 def _check(result: int, what: str) -> None:

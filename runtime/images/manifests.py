@@ -127,31 +127,31 @@ def choose_platform(entries: Sequence[dict[str, Any]], architecture: str) -> dic
     Entries without a platform rank next, and artifacts last. Raises WrongArchitecture.
     """
     ranked: list[tuple[tuple[bool, bool, tuple[float, ...]], dict[str, Any]]] = []
-    offered = set()
+    other_platforms = set()
     for entry in entries:
-        wanted = entry.get("platform")
+        entry_platform = entry.get("platform")
         artifact = entry.get("artifactType") not in (None, "", *_CONFIG_TYPES)
-        if not isinstance(wanted, dict):
+        if not isinstance(entry_platform, dict):
             ranked.append(((artifact, True, (0.0,)), entry))
-        elif (wanted.get("os"), _architecture(wanted)) == ("linux", architecture):
-            ranked.append(((artifact, False, _level(wanted.get("variant"), architecture)), entry))
+        elif (entry_platform.get("os"), _architecture(entry_platform)) == ("linux", architecture):
+            ranked.append(((artifact, False, _level(entry_platform.get("variant"), architecture)), entry))
         else:
-            offered.add(f"{wanted.get('os')}/{wanted.get('architecture')}")
+            other_platforms.add(f"{entry_platform.get('os')}/{entry_platform.get('architecture')}")
     if not ranked:
-        all_offered = ", ".join(sorted(offered)) or "nothing"
-        raise WrongArchitecture(f"the image is for {all_offered}; this host needs linux/{architecture}")
+        platform_list = ", ".join(sorted(other_platforms)) or "nothing"
+        raise WrongArchitecture(f"the image is for {platform_list}; this host needs linux/{architecture}")
     return min(ranked, key=lambda candidate: candidate[0])[1]
 
 
-def _architecture(described: dict[str, Any]) -> str:
-    name = str(described.get("architecture"))
+def _architecture(document: dict[str, Any]) -> str:
+    name = str(document.get("architecture"))
     return _ARCHITECTURES.get(name, name)
 
 
 def _level(variant: object, architecture: str) -> tuple[float, ...]:
     """Parses "v8.2" as (8, 2). A missing variant means the baseline, and an invalid one sorts last."""
-    found = re.fullmatch(r"v?(\d{1,3})(?:\.(\d{1,3}))?", str(variant or _BASELINES.get(architecture, "v0")))
-    return (int(found[1]), int(found[2] or 0)) if found else (math.inf,)
+    match = re.fullmatch(r"v?(\d{1,3})(?:\.(\d{1,3}))?", str(variant or _BASELINES.get(architecture, "v0")))
+    return (int(match[1]), int(match[2] or 0)) if match else (math.inf,)
 
 
 def parse_config(data: bytes) -> ImageConfig:
@@ -193,7 +193,7 @@ def check_layers(manifest: Manifest, config: ImageConfig) -> None:
     if len(manifest.layers) != len(config.diff_ids) or not manifest.layers:
         raise InvalidImage(f"the manifest has {len(manifest.layers)} layers, the configuration {len(config.diff_ids)}")
     if config.operating_system == shipped_files.OPERATING_SYSTEM:
-        # A layer has one label for its manifest, so the same files must not come under two.
+        # A layer's label can name only one manifest, so the same files must always have the same manifest.
         expected, _ = shipped_files.documents(manifest.layers[0].digest, manifest.layers[0].size_bytes)
         if digest_of(expected) != manifest.digest:
             raise InvalidImage("these project files were not packed by `fairway deploy`")

@@ -1,4 +1,7 @@
-"""Makes a registry deliver the layers that its manifest names, even where this host has them for somebody else."""
+"""Verifies that a registry really has the layers that its manifest names.
+
+The layers are downloaded even if this host already stores them for somebody else.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def claims_of(manifest: Manifest, config: ImageConfig) -> set[Claim]:
 
 @dataclass(frozen=True)
 class Proof:
-    """Makes an import download and verify its layers. `proven`: those that the importer has already."""
+    """Makes an import download and verify its layers, except those in `proven`, which the importer already has."""
 
     proven: Collection[Claim]
     folder: Path  # for downloads until they are verified

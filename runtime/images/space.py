@@ -1,8 +1,9 @@
 """Measures the disk usage of images and removes unreferenced data.
 
-Only our own containerd namespace is looked at and touched: others (Docker, Kubernetes, ctr) may share the containerd.
-What a namespace's images, containers and leases refer to stays when it collects
-(https://github.com/containerd/containerd/blob/v1.6.0/docs/garbage-collection.md); the rest is gone after `collect`.
+Only Fairway's namespace is read and changed, because Docker, Kubernetes or ctr may share the containerd. Garbage
+collection keeps whatever the namespace's images, containers and leases refer to
+(https://github.com/containerd/containerd/blob/v1.6.0/docs/garbage-collection.md), and `collect` removes the rest.
+*Loose* data are the blobs and layers that belong to no image or container.
 """
 
 from __future__ import annotations
@@ -31,11 +32,13 @@ def layer_part(snapshot: str) -> str:
 
 @dataclass(frozen=True)
 class HeldImage:
+    """Describes the disk usage of an image on this host."""
+
     digest: str  # of the manifest
     names: tuple[str, ...]
-    blobs: Mapping[str, int]  # digest -> bytes, those that are here
-    snapshots: Mapping[str, int]  # layer_part(name) -> bytes, of its layers that are unpacked
-    came_unix_ms: int
+    blobs: Mapping[str, int]  # digest -> bytes, for the blobs on this host
+    snapshots: Mapping[str, int]  # layer_part(name) -> bytes, for the unpacked layers
+    came_unix_ms: int  # when the manifest was stored, or 0
 
 
 @dataclass(frozen=True)
@@ -65,8 +68,10 @@ class ImageSpaces:
             reply = await self._connection.unary(
                 "introspection.v1.Introspection/Plugins", api.PluginsRequest(), api.PluginsResponse
             )
-            wanted = {("io.containerd.snapshotter.v1", self._snapshotter), ("io.containerd.content.v1", "content")}
-            roots = [plugin.exports.get("root", "") for plugin in reply.plugins if (plugin.type, plugin.id) in wanted]
+            plugin_keys = {("io.containerd.snapshotter.v1", self._snapshotter), ("io.containerd.content.v1", "content")}
+            roots = [
+                plugin.exports.get("root", "") for plugin in reply.plugins if (plugin.type, plugin.id) in plugin_keys
+            ]
             self._folders = sorted({Path(root) for root in roots if root})
         return self._folders
 
@@ -74,26 +79,28 @@ class ImageSpaces:
         """Measures the current disk usage."""
         blobs: dict[str, api.ContentInfo] = {}
         listing = self._connection.read("content.v1.Content/List", api.ListContentRequest(), api.ListContentResponse)
-        async with aclosing(listing) as contents:
-            async for contained in contents:
-                blobs.update((info.digest, info) for info in contained.info)
+        async with aclosing(listing) as replies:
+            async for reply in replies:
+                blobs.update((info.digest, info) for info in reply.info)
         snapshots = await self._snapshots()
         sizes = await self._sizes([info.name for info in snapshots.values() if info.kind == COMMITTED])
         layers = {layer_part(name): size for name, size in sizes.items()}
-        images = await self._held(blobs, layers)
-        below = {layer_part(name) for name in _ancestors(snapshots)}
-        known = {part for image in images for part in (*image.blobs, *image.snapshots)}
-        loose = {digest: info.size for digest, info in blobs.items() if digest not in known}
-        since = max((blobs[digest].created_at.ToMilliseconds() for digest in loose), default=0)
-        loose.update((name, size) for name, size in layers.items() if name not in known and name not in below)
-        idle = await self._idle_leases()
+        images = await self._stored_images(blobs, layers)
+        container_layers = {layer_part(name) for name in _ancestors(snapshots)}
+        image_keys = {key for image in images for key in (*image.blobs, *image.snapshots)}
+        loose = {digest: info.size for digest, info in blobs.items() if digest not in image_keys}
+        loose_since_ms = max((blobs[digest].created_at.ToMilliseconds() for digest in loose), default=0)
+        loose.update(
+            (name, size) for name, size in layers.items() if name not in image_keys and name not in container_layers
+        )
+        idle_leases = await self._idle_leases()
         return ImageSpace(
             images=images,
             loose=loose,
-            loose_since_unix_ms=since,
-            containers={name: size for name, size in layers.items() if name in below},
+            loose_since_unix_ms=loose_since_ms,
+            containers={name: size for name, size in layers.items() if name in container_layers},
             writing=bool(self._connection.leases),
-            idle_leases=idle,
+            idle_leases=idle_leases,
         )
 
     async def pack(self, manifest_digest: str) -> None:
@@ -118,31 +125,31 @@ class ImageSpaces:
         async with self._connection.lease():
             pass  # deleting the lease triggers the collection
 
-    async def _held(self, blobs: Mapping[str, api.ContentInfo], layers: Mapping[str, int]) -> list[HeldImage]:
+    async def _stored_images(self, blobs: Mapping[str, api.ContentInfo], layers: Mapping[str, int]) -> list[HeldImage]:
         names: dict[str, list[str]] = {}
-        found: dict[str, HeldImage] = {}
+        images: dict[str, HeldImage] = {}
         for name, manifest, config in await self._images.described():
             names.setdefault(manifest.digest, []).append(name)
-            parts = [manifest.digest, manifest.config.digest, *(layer.digest for layer in manifest.layers)]
+            digests = [manifest.digest, manifest.config.digest, *(layer.digest for layer in manifest.layers)]
             chain = image_model.chain_ids(config.diff_ids)
             created_ms = blobs[manifest.digest].created_at.ToMilliseconds() if manifest.digest in blobs else 0
-            found[manifest.digest] = HeldImage(
+            images[manifest.digest] = HeldImage(
                 digest=manifest.digest,
                 names=tuple(names[manifest.digest]),
-                blobs={digest: blobs[digest].size for digest in parts if digest in blobs},
-                snapshots={part: layers[part] for part in map(layer_part, chain) if part in layers},
+                blobs={digest: blobs[digest].size for digest in digests if digest in blobs},
+                snapshots={key: layers[key] for key in map(layer_part, chain) if key in layers},
                 came_unix_ms=created_ms,
             )
-        return list(found.values())
+        return list(images.values())
 
     async def _snapshots(self) -> dict[str, api.SnapshotInfo]:
-        found: dict[str, api.SnapshotInfo] = {}
+        snapshots: dict[str, api.SnapshotInfo] = {}
         request = api.ListSnapshotsRequest(snapshotter=self._snapshotter)
         listing = self._connection.read("snapshots.v1.Snapshots/List", request, api.ListSnapshotsResponse)
         async with aclosing(listing) as replies:
             async for reply in replies:
-                found.update((info.name, info) for info in reply.info)
-        return found
+                snapshots.update((info.name, info) for info in reply.info)
+        return snapshots
 
     async def _sizes(self, names: Sequence[str]) -> dict[str, int]:
         if len(self._layer_bytes) > SIZES_KEPT_MAX:
@@ -161,16 +168,16 @@ class ImageSpaces:
 
     async def _idle_leases(self) -> list[str]:
         reply = await self._connection.unary("leases.v1.Leases/List", api.ListLeasesRequest(), api.ListLeasesResponse)
-        ours = [lease.id for lease in reply.leases if lease.id.startswith(LEASE_PREFIX)]
-        return [lease_id for lease_id in ours if lease_id not in self._connection.leases]
+        fairway_leases = [lease.id for lease in reply.leases if lease.id.startswith(LEASE_PREFIX)]
+        return [lease_id for lease_id in fairway_leases if lease_id not in self._connection.leases]
 
 
 def _ancestors(snapshots: Mapping[str, api.SnapshotInfo]) -> set[str]:
     """Returns the layers beneath writable snapshots and views."""
-    found: set[str] = set()
+    ancestors: set[str] = set()
     for info in snapshots.values():
         name = info.parent if info.kind != COMMITTED else ""
-        while name and name not in found:
-            found.add(name)
+        while name and name not in ancestors:
+            ancestors.add(name)
             name = snapshots[name].parent if name in snapshots else ""
-    return found
+    return ancestors

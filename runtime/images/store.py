@@ -43,11 +43,11 @@ KNOWN_IMAGES_MAX = 256
 
 @dataclass(frozen=True)
 class Gate:
-    """Lets the caller refuse an archive, by raising, before anything of it is stored."""
+    """Holds the callbacks with which the caller can refuse an archive, by raising, before any of it is stored."""
 
     unpacked: Callable[[int], None]  # receives the size so far while a gzipped archive is decompressed in its folder
     admit: Callable[[Sequence[LoadedImage]], Awaitable[None]]
-    by_digest: bool  # containerd knows the images only as NAME@DIGEST
+    by_digest: bool  # whether to store the images only as NAME@DIGEST
 
 
 class ImageStore:
@@ -60,9 +60,10 @@ class ImageStore:
         self._snapshotter = snapshotter
         self._work_folder = work_folder
         self._architecture = image_model.host_architecture()
-        self._known: OrderedDict[str, tuple[Manifest, ImageConfig]] = OrderedDict()
-        self._taking: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # so that a layer is fetched once
-        self._naming = trio.Lock()
+        self._cache: OrderedDict[str, tuple[Manifest, ImageConfig]] = OrderedDict()
+        # One lock per digest, so that a layer is fetched only once.
+        self._layer_locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._name_lock = trio.Lock()
 
     async def load_archive(self, path: Path, name: str | None = None, gate: Gate | None = None) -> list[LoadedImage]:
         """Loads an OCI layout or `docker save` archive, plain or gzipped. `name` overrides the image's name.
@@ -70,21 +71,21 @@ class ImageStore:
         All of it is verified before anything is stored. Raises InvalidImage, WrongArchitecture,
         InvalidRequest, NoSpace or what `gate` raises, and then nothing is left behind.
         """
-        folder, unpacked = (self._work_folder, None) if gate is None else (path.parent, gate.unpacked)
+        folder, on_progress = (self._work_folder, None) if gate is None else (path.parent, gate.unpacked)
         try:
-            async with archive.open_archive(path, folder, unpacked) as opened:
-                found = await trio.to_thread.run_sync(archive.check, opened, name, self._architecture)
-                loaded = [_loaded_image(image.name, image.manifest, _config_of(image)) for image in found]
+            async with archive.open_archive(path, folder, on_progress) as reader:
+                images = await trio.to_thread.run_sync(archive.check, reader, name, self._architecture)
+                loaded_images = [_loaded_image(image.name, image.manifest, _config_of(image)) for image in images]
                 if gate is not None:
-                    await gate.admit(loaded)
+                    await gate.admit(loaded_images)
                 async with self._connection.lease() as lease:
-                    for image in found:
-                        await self._store(image, opened, lease)
-                    for image in found:
-                        await self._name(image.name, image.manifest, by_digest=gate is not None and gate.by_digest)
+                    for image in images:
+                        await self._store(image, reader, lease)
+                    for image in images:
+                        await self._set_name(image.name, image.manifest, by_digest=gate is not None and gate.by_digest)
         except OSError as error:
             raise _disk_failure(path, error) from None
-        return loaded
+        return loaded_images
 
     async def import_blobs(
         self,
@@ -109,57 +110,57 @@ class ImageStore:
         unavailable, complete layers stay for the next attempt until their lease expires.
         """
         async with self._connection.lease(keep_on=Unavailable if keep_part else None) as lease:
-            document = self._document if proof is None else _fetch_document
-            data = await document(manifest_digest, fetch)
+            read_document = self._document if proof is None else _fetch_document
+            data = await read_document(manifest_digest, fetch)
             manifest = image_model.parse_manifest(data)
-            config_data = await document(manifest.config.digest, fetch)
+            config_data = await read_document(manifest.config.digest, fetch)
             config = image_model.parse_config(config_data)
             image_model.check_platform(config, self._architecture)
             image_model.check_layers(manifest, config)
             labels = image_model.owner_labels(manifest, config)
             layers = list({layer.digest: layer for layer in manifest.layers}.values())
-            turns = iter(layers) if in_turn is None else await in_turn(layers)
-            arrived = {layer.digest: trio.Event() for layer in layers}
+            ordered_layers = iter(layers) if in_turn is None else await in_turn(layers)
+            arrivals = {layer.digest: trio.Event() for layer in layers}
             unproven = claims_of(manifest, config).difference(proof.proven) if proof is not None else set()
 
-            async def take(layer: Blob) -> None:
+            async def import_layer(layer: Blob) -> None:
                 if proof is None:
-                    await self._take_layer(layer, fetch, lease, labels)
+                    await self._fetch_layer(layer, fetch, lease, labels)
                 else:
                     claims = [claim for claim in unproven if claim.digest == layer.digest]
                     await _retry_once(partial(self._prove_layer, layer, claims, proof.folder, fetch, lease, labels))
                 if on_layer is not None:
                     on_layer(layer)
-                arrived[layer.digest].set()
+                arrivals[layer.digest].set()
 
             unpacking = _Unpacking(self._unpacker, manifest, config) if unpack else None
-            parts = [lambda: for_each(turns, layers_at_once, take)]
+            jobs = [lambda: for_each(ordered_layers, layers_at_once, import_layer)]
             if unpacking is not None:
-                parts.append(lambda: unpacking.run(lease, lambda layer: arrived[layer.digest].wait()))
-            await for_each(iter(parts), len(parts), lambda part: part())
+                jobs.append(lambda: unpacking.run(lease, lambda layer: arrivals[layer.digest].wait()))
+            await for_each(iter(jobs), len(jobs), lambda job: job())
             documents = {manifest.digest: data, manifest.config.digest: config_data}
             await self._store_documents(manifest, documents, lease, labels)
             if unpacking is not None and unpacking.done:
                 await self._unpacker.keep(manifest, config)
-            await self._name(normalise_reference(name), manifest)
+            await self._set_name(normalise_reference(name), manifest)
         return _loaded_image(normalise_reference(name), manifest, config)
 
     async def claims(self, manifest_digests: Iterable[str]) -> set[Claim]:
         """Returns the layers of the given images, skipping images that this host lacks."""
-        found: set[Claim] = set()
+        layer_claims: set[Claim] = set()
         for digest in manifest_digests:
             with suppress(NotFound, InvalidImage):
-                found |= claims_of(*await self._read(digest))
-        return found
+                layer_claims |= claims_of(*await self._read(digest))
+        return layer_claims
 
     @asynccontextmanager
     async def layers_ahead(self, fetch: Fetch) -> AsyncIterator[Callable[[Blob], Awaitable[None]]]:
         """Yields a function that prefetches a layer. Layers that no image uses when the block ends are removed."""
         async with self._connection.lease() as lease:
-            yield lambda layer: self._take_layer(layer, fetch, lease, {})
+            yield lambda layer: self._fetch_layer(layer, fetch, lease, {})
 
-    async def _take_layer(self, layer: Blob, fetch: Fetch, lease: str, labels: Mapping[str, str]) -> None:
-        async with self._taking.setdefault(layer.digest, trio.Lock()):
+    async def _fetch_layer(self, layer: Blob, fetch: Fetch, lease: str, labels: Mapping[str, str]) -> None:
+        async with self._layer_locks.setdefault(layer.digest, trio.Lock()):
             if not await self._content.held(layer, lease):
                 await _retry_once(lambda: self._content.write(layer, as_generator(fetch(layer.digest)), lease, labels))
 
@@ -192,13 +193,13 @@ class ImageStore:
         if digest_or_name.startswith("sha256:"):
             names = [entry.name for entry in await self._names() if entry.target.digest == digest_or_name]
         else:
-            wanted = normalise_reference(digest_or_name)
-            names = [entry.name for entry in await self._names() if entry.name == wanted]
+            reference = normalise_reference(digest_or_name)
+            names = [entry.name for entry in await self._names() if entry.name == reference]
         if not names:
             raise NotFound(f"there is no image {digest_or_name} on this host")
         for name in names:
             await self._connection.do("images.v1.Images/Delete", api.DeleteImageRequest(name=name, sync=True))
-        self._known.clear()
+        self._cache.clear()
         return names
 
     async def has(self, manifest_digest: str) -> bool:
@@ -213,9 +214,9 @@ class ImageStore:
 
     async def held(self, digests: Iterable[str]) -> Mapping[str, str]:
         """Maps each blob that is present to the manifest digest of its project files, or to "" for an image's."""
-        found = {digest: await self._content.labels(digest) for digest in digests}
+        labels_by_digest = {digest: await self._content.labels(digest) for digest in digests}
         label = image_model.PROJECT_FILES_LABEL
-        return {digest: labels.get(label, "") for digest, labels in found.items() if labels is not None}
+        return {digest: labels.get(label, "") for digest, labels in labels_by_digest.items() if labels is not None}
 
     def unpacking(self, manifest_digest: str) -> LayerProgress | None:
         """Returns the progress of unpacking, or None if no layer is being unpacked."""
@@ -271,26 +272,26 @@ class ImageStore:
             return await self._content.read_document(digest)
         return await _fetch_document(digest, fetch)
 
-    async def _store(self, image: ArchiveImage, opened: archive.Archive, lease: str) -> None:
+    async def _store(self, image: ArchiveImage, reader: archive.Archive, lease: str) -> None:
         labels = image_model.owner_labels(image.manifest, _config_of(image))
         for layer in image.manifest.layers:
-            chunks = from_thread(opened.chunks(opened.part(image.members[layer.digest])))
+            chunks = from_thread(reader.chunks(reader.part(image.members[layer.digest])))
             await self._content.write(layer, chunks, lease, labels)
         await self._store_documents(image.manifest, image.documents, lease, labels)
 
     async def _store_documents(
-        self, manifest: Manifest, documents: dict[str, bytes], lease: str, owner: Mapping[str, str]
+        self, manifest: Manifest, documents: dict[str, bytes], lease: str, owner_labels: Mapping[str, str]
     ) -> None:
-        await self._content.write(manifest.config, single_chunk(documents[manifest.config.digest]), lease, owner)
+        await self._content.write(manifest.config, single_chunk(documents[manifest.config.digest]), lease, owner_labels)
         blob = Blob(manifest.digest, manifest.size_bytes, manifest.media_type)
-        labels = {**image_model.references(manifest), **owner}
+        labels = {**image_model.references(manifest), **owner_labels}
         await self._content.write(blob, single_chunk(documents[manifest.digest]), lease, labels)
-        if not owner:  # every host may read an image's layers, also one that came as project files first
-            for digest, files in (await self.held(layer.digest for layer in manifest.layers)).items():
-                if files:
+        if not owner_labels:  # any host may read an image's layer, even if it first arrived as project files
+            for digest, project_manifest in (await self.held(layer.digest for layer in manifest.layers)).items():
+                if project_manifest:
                     await self._content.label(digest, {image_model.PROJECT_FILES_LABEL: ""})
 
-    async def _name(self, name: str, manifest: Manifest, *, by_digest: bool = False) -> None:
+    async def _set_name(self, name: str, manifest: Manifest, *, by_digest: bool = False) -> None:
         """Points the name at this manifest.
 
         The previous image is kept as NAME@DIGEST, because tasks may use it and unnamed images are garbage-collected.
@@ -300,39 +301,39 @@ class ImageStore:
             name = with_digest(name, manifest.digest)
         blob = Blob(manifest.digest, manifest.size_bytes, manifest.media_type)
         image = api.Image(name=name, target=image_model.descriptor(blob))
-        async with self._naming:
+        async with self._name_lock:
             try:
                 await self._connection.do("images.v1.Images/Create", api.CreateImageRequest(image=image))
             except AlreadyExists:
                 for entry in await self._names():
                     if entry.name == name and entry.target.digest != manifest.digest:
-                        await self._keep(entry)
+                        await self._name_by_digest(entry)
                 request = api.UpdateImageRequest(image=image)
                 request.update_mask.paths.append("target")
                 await self._connection.do("images.v1.Images/Update", request)
 
-    async def _keep(self, entry: api.Image) -> None:
-        kept = api.Image(name=with_digest(entry.name, entry.target.digest), target=entry.target)
+    async def _name_by_digest(self, entry: api.Image) -> None:
+        image = api.Image(name=with_digest(entry.name, entry.target.digest), target=entry.target)
         with suppress(AlreadyExists):
-            await self._connection.do("images.v1.Images/Create", api.CreateImageRequest(image=kept))
+            await self._connection.do("images.v1.Images/Create", api.CreateImageRequest(image=image))
 
     async def _names(self) -> Sequence[api.Image]:
         reply = await self._connection.unary("images.v1.Images/List", api.ListImagesRequest(), api.ListImagesResponse)
         return sorted(reply.images, key=lambda entry: entry.name)
 
     async def _read(self, manifest_digest: str) -> tuple[Manifest, ImageConfig]:
-        known = self._known.get(manifest_digest)
-        if known is None:
+        image = self._cache.get(manifest_digest)
+        if image is None:
             try:
                 manifest = image_model.parse_manifest(await self._content.read_document(manifest_digest))
             except NotFound:
                 raise NotFound(f"there is no image {manifest_digest} on this host") from None
             config = image_model.parse_config(await self._content.read_document(manifest.config.digest))
-            known = manifest, config
-            self._known[manifest_digest] = known
-            if len(self._known) > KNOWN_IMAGES_MAX:
-                self._known.popitem(last=False)
-        return known
+            image = manifest, config
+            self._cache[manifest_digest] = image
+            if len(self._cache) > KNOWN_IMAGES_MAX:
+                self._cache.popitem(last=False)
+        return image
 
 
 class _Unpacking:
@@ -368,7 +369,7 @@ async def _fetch_document(digest: str, fetch: Fetch) -> bytes:
 async def _retry_once(take_layer: Callable[[], Awaitable[None]]) -> None:
     try:
         await take_layer()
-    except InvalidImage as error:  # it may have been damaged on its way
+    except InvalidImage as error:  # the layer may have been damaged in transit
         log.warning("%s: once more", error)
         await take_layer()
 

@@ -10,14 +10,14 @@ import trio
 T = TypeVar("T")
 
 
-async def for_each(waiting: Iterator[T], at_once: int, do: Callable[[T], Awaitable[None]]) -> None:
-    """Runs `do` on `at_once` items at a time. The first failure cancels the rest and is raised unwrapped."""
+async def for_each(items: Iterator[T], at_once: int, handle: Callable[[T], Awaitable[None]]) -> None:
+    """Runs `handle` on `at_once` items at a time. The first failure cancels the rest and is raised unwrapped."""
     failures = []
 
     async def work(scope: trio.CancelScope) -> None:
-        for item in waiting:
+        for item in items:
             try:
-                await do(item)
+                await handle(item)
             except Exception as error:
                 failures.append(error)
                 scope.cancel()

@@ -107,32 +107,32 @@ class Unpacker:
     async def _apply(self, lease: str, layer: Blob, diff_id: str, parent: str, name: str) -> None:
         key = f"extract-{random.getrandbits(64):016x} {name}"
         prepare = api.PrepareSnapshotRequest(snapshotter=self._snapshotter, key=key, parent=parent)
-        written: list[Path] = []
+        folders: list[Path] = []
         try:
             reply = await self._connection.unary(
                 "snapshots.v1.Snapshots/Prepare", prepare, api.MountsResponse, lease=lease
             )
-            written = _written_folders(reply.mounts)
-            applied = await self._connection.unary(
+            folders = _written_folders(reply.mounts)
+            apply_reply = await self._connection.unary(
                 "diff.v1.Diff/Apply",
                 api.ApplyRequest(diff=image_model.descriptor(layer), mounts=reply.mounts),
                 api.ApplyResponse,
                 lease=lease,
                 timeout_ms=APPLY_TIMEOUT_MS,
             )
-            if applied.applied.digest != diff_id:
+            if apply_reply.applied.digest != diff_id:
                 raise InvalidImage(f"layer {layer.digest} does not unpack to {diff_id}: the image is damaged")
-            await trio.to_thread.run_sync(_sync, written)
+            await trio.to_thread.run_sync(_sync, folders)
             commit = api.CommitSnapshotRequest(snapshotter=self._snapshotter, name=name, key=key)
             await self._connection.do("snapshots.v1.Snapshots/Commit", commit, lease=lease)
         except BaseException as error:
             with trio.move_on_after(CLEAN_WAIT_MS / 1000, shield=True):
                 if isinstance(error, NoSpace):
-                    # containerd needs room in its own database to remove the snapshot: make it.
-                    await trio.to_thread.run_sync(_empty, written)
-                with contextlib.suppress(RuntimeFailure):  # the lease's end removes it then
+                    # Free some space, since containerd must write to its database to remove the snapshot.
+                    await trio.to_thread.run_sync(_empty, folders)
+                with contextlib.suppress(RuntimeFailure):  # on failure, it is removed when the lease ends
                     await self.remove(key)
-            if not isinstance(error, AlreadyExists):  # another process on this containerd was first
+            if not isinstance(error, AlreadyExists):  # another client of this containerd unpacked it first
                 raise
 
 

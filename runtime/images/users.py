@@ -40,26 +40,26 @@ def resolve(text: str, passwd: str, group: str) -> ProcessUser:
         uid = entry[1]
     home = (entry[3] or "/") if entry else "/"
     if group_text:
-        found = next((row[1] for row in groups if row[0] == group_text), None)
-        if found is None:
+        explicit_gid = next((row[1] for row in groups if row[0] == group_text), None)
+        if explicit_gid is None:
             if not group_text.isdigit():
                 raise InvalidRequest(f"user {text!r}: the image's /etc/group has no group {group_text!r}")
-            found = _check_id(int(group_text), text)
-        return ProcessUser(uid, found, (found,), home)
+            explicit_gid = _check_id(int(group_text), text)
+        return ProcessUser(uid, explicit_gid, (explicit_gid,), home)
     gid = entry[2] if entry else 0
     supplementary = {row[1] for row in groups if entry is not None and entry[0] in row[2]}
     return ProcessUser(uid, gid, tuple(sorted({gid} | supplementary)), home)
 
 
-def with_groups(user: ProcessUser, wanted: Iterable[str], group: str) -> ProcessUser:
+def with_groups(user: ProcessUser, added_groups: Iterable[str], group: str) -> ProcessUser:
     """Adds supplementary groups, by number or by name in the image's /etc/group. Raises InvalidRequest."""
-    known = {row[0]: int(row[2]) for row in _rows(group, 4) if row[2].isdigit()}
-    found = set(user.additional_gids)
-    for text in wanted:
-        if text not in known and not text.isdigit():
+    gid_by_name = {row[0]: int(row[2]) for row in _rows(group, 4) if row[2].isdigit()}
+    gids = set(user.additional_gids)
+    for text in added_groups:
+        if text not in gid_by_name and not text.isdigit():
             raise InvalidRequest(f"group_add {text!r}: the image's /etc/group has no such group")
-        found.add(known[text] if text in known else _check_id(int(text), text))
-    return dataclasses.replace(user, additional_gids=tuple(sorted(found)))
+        gids.add(gid_by_name[text] if text in gid_by_name else _check_id(int(text), text))
+    return dataclasses.replace(user, additional_gids=tuple(sorted(gids)))
 
 
 def _rows(content: str, fields_min: int) -> list[list[str]]:

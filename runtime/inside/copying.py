@@ -37,7 +37,7 @@ class CopyRunner:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._threads = trio.CapacityLimiter(COPIES_MAX)
-        self._going_on = 0
+        self._active_copies = 0
 
     async def copy_from(self, request: CopyFromRequest, send: Callable[[CopyFromReply], Awaitable[None]]) -> None:
         """Sends a description of the source, then its archive. Raises RuntimeFailure."""
@@ -51,7 +51,7 @@ class CopyRunner:
             finally:
                 chunks.close()
 
-        await self._while_it_runs(request.task_id, copy)
+        await self._with_container_files(request.task_id, copy)
 
     async def copy_to(self, target: CopyTarget, receive: Receive) -> CopyToReply:
         """Unpacks an archive into the container.
@@ -60,19 +60,19 @@ class CopyRunner:
         """
 
         async def copy(files: ContainerFiles) -> CopyToReply:
-            done = await self._run(lambda: files.unpack(target, _FromTrio(receive)), target.path)
-            return CopyToReply(files=done.file_count, bytes=done.byte_count, skipped=done.skipped)
+            totals = await self._run(lambda: files.unpack(target, _ThreadReader(receive)), target.path)
+            return CopyToReply(files=totals.file_count, bytes=totals.byte_count, skipped=totals.skipped)
 
-        return await self._while_it_runs(target.task_id, copy)
+        return await self._with_container_files(target.task_id, copy)
 
     async def _run(self, function: Callable[[], T], path: str) -> T:
         with _as_runtime_failures(path):
             return await trio.to_thread.run_sync(function, limiter=self._threads)
 
-    async def _while_it_runs(self, task_id: str, work: Callable[[ContainerFiles], Awaitable[T]]) -> T:
-        if self._going_on >= COPIES_MAX:
+    async def _with_container_files(self, task_id: str, work: Callable[[ContainerFiles], Awaitable[T]]) -> T:
+        if self._active_copies >= COPIES_MAX:
             raise NotPossible(f"the task's host makes {COPIES_MAX} copies already; try again when one of them is done")
-        self._going_on += 1
+        self._active_copies += 1
         try:
             process_id = await self._runtime.init_pid(task_id)
             try:
@@ -80,13 +80,14 @@ class CopyRunner:
                     # The PID may have been reused before its root was opened. Later reuse is harmless.
                     if await self._runtime.init_pid(task_id) != process_id:
                         raise NotFound("the task is no longer running")
-                    return await self._or_its_end(task_id, lambda: work(files))
+                    return await self._until_task_exits(task_id, lambda: work(files))
             except OSError as error:
                 raise NotFound(f"the task is no longer running ({error.strerror or error})") from error
         finally:
-            self._going_on -= 1
+            self._active_copies -= 1
 
-    async def _or_its_end(self, task_id: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def _until_task_exits(self, task_id: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Returns the result of `work`. Cancels it and raises RuntimeFailure if the task exits first."""
         results: list[T] = []
         failures: list[Exception] = []
 
@@ -109,7 +110,7 @@ class CopyRunner:
         raise failures[0] if failures else NotFound("the task has ended while it was copied")
 
 
-class _FromTrio:
+class _ThreadReader:
     """Lets a worker thread read a trio stream."""
 
     def __init__(self, receive: Receive) -> None:

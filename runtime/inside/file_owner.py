@@ -31,14 +31,14 @@ def creating_as(user: int, group: int) -> Iterator[None]:
     _libc.setfsgid(ctypes.c_uint(group))
     _libc.setfsuid(ctypes.c_uint(user))  # also drops file capabilities; see capabilities(7)
     try:
-        _take_all()
+        _enable_all_capabilities()
         yield
     finally:
         _libc.setfsuid(ctypes.c_uint(0))  # restores the file capabilities
         _libc.setfsgid(ctypes.c_uint(0))
 
 
-def _take_all() -> None:
+def _enable_all_capabilities() -> None:
     """Makes all of the thread's permitted capabilities effective."""
     header = _Header(_VERSION_3, 0)
     data = (_Data * 2)()

@@ -21,7 +21,9 @@ from runtime.oci.id_map import IdMap
 
 LINKS_MAX = 40  # path_resolution(7)
 # Virtual file systems, which are skipped when copying a folder, as in `docker cp`.
-_MADE_UP = frozenset({"proc", "sysfs", "cgroup", "cgroup2", "devpts", "mqueue", "securityfs", "debugfs", "tracefs"})
+_VIRTUAL_FILE_SYSTEMS = frozenset(
+    {"proc", "sysfs", "cgroup", "cgroup2", "devpts", "mqueue", "securityfs", "debugfs", "tracefs"}
+)
 
 
 @dataclass(frozen=True)
@@ -31,7 +33,7 @@ class ContainerFiles:
     root: int
     users: IdMap
     groups: IdMap
-    made_up: frozenset[int]  # st_dev of file systems that are left out of folders
+    made_up: frozenset[int]  # st_dev of the virtual file systems, which are skipped when a folder is copied
 
     def source(self, path: str, follow_link: bool) -> tuple[CopySource, Generator[bytes, None, None]]:
         """Returns a description of `path` and its archive, which must be exhausted or closed. Raises OSError."""
@@ -55,8 +57,8 @@ class ContainerFiles:
             return open_in_root(self.root, path, os.O_RDONLY | os.O_DIRECTORY)
 
         def owner(user: int, group: int) -> tuple[int, int]:
-            kept = (user, group) if target.keep_owner else (0, 0)
-            return self.users.outside(kept[0]), self.groups.outside(kept[1])
+            ids = (user, group) if target.keep_owner else (0, 0)
+            return self.users.outside(ids[0]), self.groups.outside(ids[1])
 
         os.close(open_folder([]))
         unpacking = Unpacking(open_folder, owner, keep_special_bits=True)
@@ -66,15 +68,15 @@ class ContainerFiles:
         return unpacking
 
     def _goal(self, target: CopyTarget) -> Goal:
-        path, present = self._led_to(_absolute(target.path))
+        path, state = self._follow_links(_absolute(target.path))
         if not target.HasField("source"):
-            if present is not DestinationState.FOLDER:
+            if state is not DestinationState.FOLDER:
                 raise CopyRefused(f"{target.path} is no folder; an archive is unpacked into one that exists")
             return Goal(path, "")
         source = target.source
-        return goal_of(path, present, source.name, source.folder, target.contents)
+        return goal_of(path, state, source.name, source.folder, target.contents)
 
-    def _led_to(self, path: str) -> tuple[str, DestinationState]:
+    def _follow_links(self, path: str) -> tuple[str, DestinationState]:
         """Follows symlinks in the last component, and returns the final path and its file type."""
         for _ in range(LINKS_MAX):
             try:
@@ -106,13 +108,13 @@ def files_of(process_id: int) -> Iterator[ContainerFiles]:
 
 def made_up_devices(mountinfo: str) -> frozenset[int]:
     """Returns the st_dev of each virtual file system in /proc/PID/mountinfo (proc_pid_mountinfo(5))."""
-    found = set()
+    devices = set()
     for line in mountinfo.splitlines():
         before, _, after = line.partition(" - ")
-        if after.split(" ", 1)[0] in _MADE_UP:
+        if after.split(" ", 1)[0] in _VIRTUAL_FILE_SYSTEMS:
             major, _, minor = before.split()[2].partition(":")
-            found.add(os.makedev(int(major), int(minor)))
-    return frozenset(found)
+            devices.add(os.makedev(int(major), int(minor)))
+    return frozenset(devices)
 
 
 def _absolute(path: str) -> str:

@@ -59,15 +59,18 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
         return describe(reported_pids, before, sample(reported_pids), init_pid)
 
     try:
-        found = await trio.to_thread.run_sync(end)
+        processes = await trio.to_thread.run_sync(end)
     except OSError as error:
         raise NotFound(f"container {container_id} is no longer running") from error
-    return ListProcessesReply(processes=found, more=len(pids) > PROCESSES_MAX)
+    return ListProcessesReply(processes=processes, more=len(pids) > PROCESSES_MAX)
 
 
 def _zombies_of(parents: Container[int]) -> list[int]:
-    """Returns the children that have ended and were not waited for. They count against the cgroup's limit, but it
-    does not list them. Not every kernel has the `children` files, so this reads all processes."""
+    """Returns the zombie children of these processes.
+
+    Zombies count against the cgroup's limit, but the cgroup does not list them. Not every kernel has the `children`
+    files, so this reads all processes.
+    """
     pids = (int(entry.name) for entry in PROC.iterdir() if entry.name.isdecimal())
     others = ((pid, stat_fields(pid)) for pid in pids if pid not in parents)
     return [pid for pid, fields in others if fields and fields[_STATE] == _ZOMBIE and int(fields[_PPID]) in parents]
@@ -88,7 +91,7 @@ def describe(pids: Iterable[int], before: CpuSample, after: CpuSample, init_pid:
     names = _user_names(init_pid)
     uid_map = IdMap.of_process(init_pid, "uid")
     container_pids: dict[int, int] = {}
-    found = []
+    processes = []
     span_ns = max(after.when_ns - before.when_ns, 1)
     uptime_s = float((PROC / "uptime").read_text().split()[0])
     for pid in pids:
@@ -99,7 +102,7 @@ def describe(pids: Iterable[int], before: CpuSample, after: CpuSample, init_pid:
         container_pids[pid] = int(status.get("NSpid", str(pid)).split()[-1])
         used_ns = after.cpu_ns.get(pid, 0) - before.cpu_ns.get(pid, after.cpu_ns.get(pid, 0))
         user = uid_map.inside(int(status["Uid"].split()[1]))
-        found.append(
+        processes.append(
             TaskProcess(
                 id=container_pids[pid],
                 parent=int(fields[_PPID]),
@@ -112,11 +115,11 @@ def describe(pids: Iterable[int], before: CpuSample, after: CpuSample, init_pid:
                 command=_command(pid) or f"[{status['Name']}]",
             )
         )
-    for process in found:
+    for process in processes:
         process.parent = container_pids.get(process.parent, 0)
         if process.state == _ZOMBIE:
             process.command += f" <zombie of PID {process.parent}>"
-    return sorted(found, key=lambda process: process.id)
+    return sorted(processes, key=lambda process: process.id)
 
 
 def _status(pid: int) -> dict[str, str]:

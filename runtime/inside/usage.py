@@ -46,7 +46,7 @@ class Counters:
     """Holds a container's cumulative and current usage. A limit of 0 means unlimited."""
 
     cpu_s: float = 0.0
-    cpu_periods: int = 0  # in which it wanted to run; counted only with a CPU limit
+    cpu_periods: int = 0  # scheduler periods in which it was runnable; counted only with a CPU limit
     throttled_periods: int = 0
     throttled_s: float = 0.0
     memory_bytes: int = 0  # the working set, as in `memory_bytes`
@@ -55,11 +55,11 @@ class Counters:
     memory_cache_bytes: int = 0
     memory_limit_bytes: int = 0
     oom_kills: int = 0  # of any of its processes
-    processes: int = 0  # threads too
+    processes: int = 0  # including threads
     read_bytes: int = 0
     written_bytes: int = 0
-    network: Traffic | None = None  # None: not known, or not asked for
-    pressure: Pressure | None = None  # None: the kernel does not count it
+    network: Traffic | None = None  # None if unknown or not requested
+    pressure: Pressure | None = None  # None if the kernel does not measure it
 
 
 async def usage_of(runtime: Runtime, container_ids: Collection[str]) -> list[TaskUsage]:
@@ -105,7 +105,7 @@ def read_counters(groups: Groups, container_id: str, process_id: int) -> Counter
     limit = _number(read("memory.max" if v2 else "memory.limit_in_bytes"))
     read_bytes, written_bytes = _disk_v2(read) if v2 else _disk_v1(read)
     interfaces = dict(interfaces_of(groups.interfaces(process_id))) if process_id else {}
-    own = [traffic for name, traffic in interfaces.items() if name != "lo"]
+    external_traffic = [traffic for name, traffic in interfaces.items() if name != "lo"]
     working_set = _working_set(read, memory, v2)
     counters = Counters(
         cpu_s=(_field(cpu, "usage_usec") * 1000 if v2 else _number(read("cpuacct.usage"))) / 1e9,
@@ -120,7 +120,7 @@ def read_counters(groups: Groups, container_id: str, process_id: int) -> Counter
         oom_kills=_field(read("memory.events" if v2 else "memory.oom_control"), "oom_kill"),
         read_bytes=read_bytes,
         written_bytes=written_bytes,
-        network=Traffic(*map(sum, zip(*own, strict=True))) if interfaces else None,
+        network=Traffic(*map(sum, zip(*external_traffic, strict=True))) if interfaces else None,
         pressure=pressure_of(read("cpu.pressure"), read("memory.pressure"), read("io.pressure")),
         processes=_number(read("pids.current")),
     )
@@ -161,21 +161,27 @@ def host_pressure() -> Pressure | None:
 
 
 def _working_set(read: Read, statistics: str, v2: bool) -> int:
-    used, idle = ("memory.current", "inactive_file") if v2 else ("memory.usage_in_bytes", "total_inactive_file")
-    return max(_number(read(used)) - _field(statistics, idle), 0)
+    usage_file, inactive_field = (
+        ("memory.current", "inactive_file") if v2 else ("memory.usage_in_bytes", "total_inactive_file")
+    )
+    return max(_number(read(usage_file)) - _field(statistics, inactive_field), 0)
 
 
 def _disk_v2(read: Read) -> tuple[int, int]:
     pairs = [word.partition("=") for word in read("io.stat").split()]
-    read_bytes, written = (sum(int(n) for key, _, n in pairs if key == wanted) for wanted in ("rbytes", "wbytes"))
-    return read_bytes, written
+    read_bytes, written_bytes = (
+        sum(int(n) for key, _, n in pairs if key == direction) for direction in ("rbytes", "wbytes")
+    )
+    return read_bytes, written_bytes
 
 
 def _disk_v1(read: Read) -> tuple[int, int]:
     text = read("blkio.throttle.io_service_bytes_recursive") or read("blkio.throttle.io_service_bytes")
     rows = [fields for fields in map(str.split, text.splitlines()) if len(fields) == 3]
-    read_bytes, written = (sum(int(n) for _, kind, n in rows if kind == wanted) for wanted in ("Read", "Write"))
-    return read_bytes, written
+    read_bytes, written_bytes = (
+        sum(int(n) for _, kind, n in rows if kind == direction) for direction in ("Read", "Write")
+    )
+    return read_bytes, written_bytes
 
 
 def _field(text: str, name: str) -> int:

@@ -17,7 +17,7 @@ from typing import BinaryIO
 from proto.process import durable
 
 MEMBER_BYTES_MAX = 256 * 1024  # uncompressed
-LEVEL = 3  # lines of text shrink to a tenth or less with it, at a third of the time of the usual 6
+LEVEL = 3  # shrinks text to a tenth or less, in a third of the time that the usual level 6 takes
 # ID1 ID2 CM FLG(FEXTRA) MTIME XFL OS XLEN, then SI1 SI2 LEN and the two lengths.
 _HEAD = struct.Struct("<4BIBBH2sHII")
 _TAIL = struct.Struct("<II")  # CRC32, ISIZE
@@ -34,16 +34,16 @@ class Member:
     plain_length_bytes: int
 
 
-def compress(source: Path, target: Path, going: Callable[[], None] = lambda: None) -> None:
+def compress(source: Path, target: Path, checkpoint: Callable[[], None] = lambda: None) -> None:
     """Compresses `source` to `target` atomically, preserving its timestamps.
 
-    `going` is called before each member and may raise to abort. Raises OSError.
+    `checkpoint` is called before each member and may raise to abort. Raises OSError.
     """
     temporary = target.with_name(f"{target.name}.new")
     try:
         with source.open("rb") as plain, open(temporary, "wb", opener=_private) as file:
             while data := plain.read(MEMBER_BYTES_MAX):
-                going()
+                checkpoint()
                 end = data.rfind(b"\n") + 1
                 if 0 < end < len(data):
                     plain.seek(end - len(data), os.SEEK_CUR)
@@ -65,8 +65,8 @@ def members(file: BinaryIO) -> Iterator[Member]:
         head = file.read(_HEAD.size)
         if len(head) < _HEAD.size:
             return
-        *_, sign, extra_length, length, plain_length = _HEAD.unpack(head)
-        if head[:4] != b"\x1f\x8b\x08\x04" or sign != b"FW" or extra_length != 8:
+        *_, field_id, extra_length, length, plain_length = _HEAD.unpack(head)
+        if head[:4] != b"\x1f\x8b\x08\x04" or field_id != b"FW" or extra_length != 8:
             return
         yield Member(offset, length, plain_offset, plain_length)
         offset += length
@@ -87,9 +87,9 @@ def content(file: BinaryIO, member: Member) -> bytes:
 def read_from(file: BinaryIO, plain_offset_bytes: int) -> bytes:
     """Reads from an uncompressed offset to the end of its member. Returns b"" at EOF."""
     for member in members(file):
-        within = plain_offset_bytes - member.plain_offset_bytes
-        if within < member.plain_length_bytes:
-            return content(file, member)[max(0, within) :]
+        offset_in_member = plain_offset_bytes - member.plain_offset_bytes
+        if offset_in_member < member.plain_length_bytes:
+            return content(file, member)[max(0, offset_in_member) :]
     return b""
 
 

@@ -16,7 +16,7 @@ from runtime.logs.format import JOINED_BYTES_MAX, LINE_BYTES_MAX, STREAM_AT
 from runtime.logs.reader import Position, backwards
 from runtime.logs.snapshot import Snapshot
 
-HELD_BYTES_MAX = 2 * JOINED_BYTES_MAX  # while the rest of a line is looked for
+HELD_BYTES_MAX = 2 * JOINED_BYTES_MAX  # buffered while looking for the other parts of a split line
 
 
 @dataclass(frozen=True)
@@ -29,22 +29,22 @@ class Block:
 
 
 class ForwardJoiner:
-    """Holds back the first parts of a line until its end comes."""
+    """Joins split lines while reading forwards, buffering their first parts until the last one arrives."""
 
     def __init__(self, lead: bytes = b"") -> None:
-        self._held = lead
+        self._unfinished = lead
 
     def feed(self, records: bytes) -> bytes:
-        whole, self._held = _split_unfinished(self._held + records)
-        if len(self._held) > HELD_BYTES_MAX:
-            whole = whole + self._held
-            self._held = b""
-        return join_split_lines(whole)
+        complete, self._unfinished = _split_unfinished(self._unfinished + records)
+        if len(self._unfinished) > HELD_BYTES_MAX:
+            complete = complete + self._unfinished
+            self._unfinished = b""
+        return join_split_lines(complete)
 
     def rest(self) -> bytes:
-        held = self._held
-        self._held = b""
-        return join_split_lines(held)
+        unfinished = self._unfinished
+        self._unfinished = b""
+        return join_split_lines(unfinished)
 
 
 def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterator[Block]:
@@ -52,41 +52,41 @@ def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterat
 
     A line counts as two if more than a block of the other stream separates its parts.
     """
-    held: Block | None = None
+    pending: Block | None = None
     for earlier in _whole_records(folder, snapshot, since_unix_ms):
-        if held is None:
-            held = earlier
+        if pending is None:
+            pending = earlier
             continue
-        whole, lead = _split_unfinished(earlier.records)
-        may_begin_earlier = lead and not _streams(lead) <= _streams(whole)
-        if may_begin_earlier and len(held.records) < HELD_BYTES_MAX:
-            held = Block(earlier.records + held.records, earlier.start)
+        complete, lead = _split_unfinished(earlier.records)
+        may_begin_earlier = lead and not _streams(lead) <= _streams(complete)
+        if may_begin_earlier and len(pending.records) < HELD_BYTES_MAX:
+            pending = Block(earlier.records + pending.records, earlier.start)
         else:
-            yield Block(lead + held.records, held.start, lead)
-            held = Block(whole, earlier.start)
-    if held is not None:
-        yield held
+            yield Block(lead + pending.records, pending.start, lead)
+            pending = Block(complete, earlier.start)
+    if pending is not None:
+        yield pending
 
 
 def join_split_lines(records: bytes) -> bytes:
     """Joins split lines, so that each line is one record."""
     if not may_have_parts(records):
         return records
-    begun: dict[bytes, bytearray] = {}  # by stream
+    partial_lines: dict[bytes, bytearray] = {}  # by stream
     lines: list[bytes | bytearray] = []
     for record in records.split(b"\n")[:-1]:
         stream = _stream(record)
-        if stream == b"not":  # a note may say that the rest is lost
-            lines += begun.values()
-            begun.clear()
-        elif stream in begun or _is_part(record):
-            line = begun.setdefault(stream, bytearray(record[: STREAM_AT + 3] + b" "))
+        if stream == b"not":  # the tag "note" ends all split lines, since it may say that their rest is lost
+            lines += partial_lines.values()
+            partial_lines.clear()
+        elif stream in partial_lines or _is_part(record):
+            line = partial_lines.setdefault(stream, bytearray(record[: STREAM_AT + 3] + b" "))
             line += record[STREAM_AT:].partition(b" ")[2]
             if not _is_part(record) or len(line) >= JOINED_BYTES_MAX:
-                lines.append(begun.pop(stream))
+                lines.append(partial_lines.pop(stream))
             continue
         lines.append(record)
-    return b"\n".join([*lines, *begun.values(), b""])
+    return b"\n".join([*lines, *partial_lines.values(), b""])
 
 
 def _whole_records(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterator[Block]:
@@ -100,23 +100,23 @@ def _whole_records(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iter
             for start, records in backwards(snapshot, number):
                 yield Block(records, Position(number, start))
         except FileNotFoundError:
-            return  # rotated away, and all before it
+            return  # rotation removed this file and all older ones
 
 
 def _split_unfinished(records: bytes) -> tuple[bytes, bytes]:
     """Splits the records into those of complete lines and those of unfinished lines."""
     if not may_have_parts(records):
         return records, b""
-    whole: list[bytes] = []
+    complete: list[bytes] = []
     unfinished: list[bytes] = []
-    ended: set[bytes] = set()
+    ended_streams: set[bytes] = set()
     for record in reversed(records.split(b"\n")[:-1]):
-        if _is_part(record) and not ended & {_stream(record), b"not"}:
+        if _is_part(record) and not ended_streams & {_stream(record), b"not"}:
             unfinished.append(record)
         else:
-            ended.add(_stream(record))
-            whole.append(record)
-    return b"\n".join([*reversed(whole), b""]), b"\n".join([*reversed(unfinished), b""])
+            ended_streams.add(_stream(record))
+            complete.append(record)
+    return b"\n".join([*reversed(complete), b""]), b"\n".join([*reversed(unfinished), b""])
 
 
 def may_have_parts(records: bytes) -> bool:

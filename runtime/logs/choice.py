@@ -20,8 +20,8 @@ class LogChoice:
     tail_lines: int = -1  # keep only this many of the last matching lines; -1 keeps all
     since_unix_ms: int = 0
     until_unix_ms: int = 0  # inclusive; 0 means no end
-    stream: str = ""  # "stdout" or "stderr"; empty: both
-    share: str = ""  # see read_pace.py
+    stream: str = ""  # "stdout" or "stderr"; empty selects both
+    share: str = ""  # the rate-limit budget that the read is charged to, if any; see read_pace.py
 
     @property
     def counts_all(self) -> bool:

@@ -32,7 +32,7 @@ def journald(line: LogLine, tag: str, tag_values: Mapping[str, str]) -> bytes:
         "CONTAINER_ID_FULL": tag_values["FullID"].encode(),
         "CONTAINER_NAME": tag_values["Name"].encode(),
         "IMAGE_NAME": tag_values["ImageName"].encode(),
-        "FAIRWAY_TENANT": tag_values.get("Tenant", "").encode(),  # not in what earlier releases stored
+        "FAIRWAY_TENANT": tag_values.get("Tenant", "").encode(),  # missing in receivers saved by earlier releases
         "FAIRWAY_APP": tag_values["App"].encode(),
         "FAIRWAY_SERVICE": tag_values["Service"].encode(),
         "FAIRWAY_TIME_UNIX_NS": str(line.unix_ns).encode(),

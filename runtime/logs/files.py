@@ -44,14 +44,14 @@ def changed_unix_ms(folder: Path, number: int) -> float:
         return archive_of(folder, number).stat().st_mtime * 1000
 
 
-def archive(folder: Path, going: Callable[[], None]) -> None:
-    """Compresses rotated files, skipping any that vanish. `going` may raise to abort. Raises OSError."""
+def archive(folder: Path, checkpoint: Callable[[], None]) -> None:
+    """Compresses rotated files, skipping any that vanish. `checkpoint` may raise to abort. Raises OSError."""
     for number in numbers(folder)[:-1]:
         plain = path_of(folder, number)
         if not plain.exists():
             continue
         try:
-            log_archive.compress(plain, archive_of(folder, number), going)
+            log_archive.compress(plain, archive_of(folder, number), checkpoint)
         except FileNotFoundError:
             continue
         if plain.exists():
@@ -61,13 +61,13 @@ def archive(folder: Path, going: Callable[[], None]) -> None:
 
 
 class LogFiles:
-    """Appends whole records; never holds more than `size_bytes_max * files_max` on disk (plus one batch)."""
+    """Appends whole records to a log, which takes at most `size_bytes_max * files_max` plus one batch on disk."""
 
     def __init__(self, folder: Path, size_bytes_max: int, files_max: int, age_s_max: int = 0) -> None:
         self._folder = folder
         self._size_bytes_max = size_bytes_max
         self._files_max = max(1, files_max)
-        self._age_s_max = age_s_max  # 0: no limit
+        self._age_s_max = age_s_max  # 0 means unlimited
         self.rotated = False  # set on rotation and cleared by the caller
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._number = (numbers(folder) or [1])[-1]
@@ -108,7 +108,7 @@ class LogFiles:
             archive_of(self._folder, number).unlink(missing_ok=True)
 
     def _is_old(self) -> bool:
-        return 0 < self._age_s_max <= time.time() - self._begun_unix_s
+        return 0 < self._age_s_max <= time.time() - self._file_start_unix_s
 
     def _open(self) -> None:
         path = path_of(self._folder, self._number)
@@ -116,7 +116,7 @@ class LogFiles:
         self._size_bytes = os.fstat(self._file).st_size
         if self._size_bytes:
             self._cut_torn_record(path)
-        self._begun_unix_s = (self._first_unix_s(path) if self._size_bytes else None) or time.time()
+        self._file_start_unix_s = (self._first_unix_s(path) if self._size_bytes else None) or time.time()
 
     def _first_unix_s(self, path: Path) -> float | None:
         with path.open("rb") as file:
@@ -128,7 +128,7 @@ class LogFiles:
             start = max(0, self._size_bytes - RECORD_BYTES_MAX)
             file.seek(start)
             data = file.read()
-        whole = data.rfind(b"\n") + 1
-        if whole < len(data) and (whole or start == 0):
-            self._size_bytes = start + whole
+        complete_bytes = data.rfind(b"\n") + 1
+        if complete_bytes < len(data) and (complete_bytes or start == 0):
+            self._size_bytes = start + complete_bytes
             os.ftruncate(self._file, self._size_bytes)

@@ -16,10 +16,10 @@ from runtime.logs import format as log_format
 MISSES_MAX = 8  # false positives per block before switching to the regex that skips record headers
 LITERAL_LENGTH_MIN = 3
 SELECTIVE_LENGTH = 8
-FINDERS_KEPT = 4  # the tasks of one search share theirs
+FINDERS_KEPT = 4  # cache size; all tasks in one search share a Finder
 
-_FRAME = rf"(?m:^)[^\n]{{{log_format.STAMP_LENGTH}}} (?:out|err|note) "
-_COMMON = 'ZTvhmgdlcp/-.9876543nisra1o2,0t:e" '  # in log files; the commonest last
+_RECORD_HEADER = rf"(?m:^)[^\n]{{{log_format.STAMP_LENGTH}}} (?:out|err|note) "
+_COMMON = 'ZTvhmgdlcp/-.9876543nisra1o2,0t:e" '  # frequent characters in logs, the most frequent last
 _NEVER = r"[^\x00-\x{10FFFF}]"
 _PLAIN = re.compile(r"[^\\.+*?()|\[\]{}^$]|\\[^0-9A-Za-z]")
 _REPEAT = re.compile(r"[*+?]|\{\d.*")
@@ -31,31 +31,31 @@ class Finder:
     def __init__(self, search: log_search.Search) -> None:
         self.search = search
         self._value = _required_value(search.filters)
-        self._sieve: Prefilter | None = None
+        self._prefilter: Prefilter | None = None
         if search.pattern is not None and not search.invert:
-            self._sieve = Prefilter(search.pattern)
+            self._prefilter = Prefilter(search.pattern)
             self._value = ""
         elif self._value:
-            self._sieve = Prefilter(LogPattern(self._value))
-            self._sieve_with_escapes = Prefilter(LogPattern(rf"{self._value}|\\u|\x00"))
+            self._prefilter = Prefilter(LogPattern(self._value))
+            self._prefilter_with_escapes = Prefilter(LogPattern(rf"{self._value}|\\u|\x00"))
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
         """Returns each matching record with its parsed line, in order. Split lines must be joined already."""
-        found: list[tuple[bytes, LogLine]] = []
+        matches: list[tuple[bytes, LogLine]] = []
 
         def is_hit(record: bytes) -> bool:
             if (line := self._hit(record)) is not None:
-                found.append((record, line))
+                matches.append((record, line))
             return line is not None
 
-        if self._sieve is None:
+        if self._prefilter is None:
             for record in records.split(b"\n"):
                 is_hit(record)
         elif self._value and (b"\0" in records or (b"\\" in records and b"\\u" in records)):
-            self._sieve_with_escapes.sift(records, is_hit)
+            self._prefilter_with_escapes.sift(records, is_hit)
         else:
-            self._sieve.sift(records, is_hit)
-        return found
+            self._prefilter.sift(records, is_hit)
+        return matches
 
     def _hit(self, record: bytes) -> LogLine | None:
         line = log_format.parse(record)
@@ -73,35 +73,38 @@ class Prefilter:
     """Picks from a block all records that match a pattern, and few others."""
 
     def __init__(self, pattern: LogPattern) -> None:
-        anywhere = _relaxed(pattern.tokens, "(?:)")
-        later = _relaxed(pattern.tokens, _NEVER)
+        at_line_start = _relaxed(pattern.tokens, "(?:)")
+        mid_line = _relaxed(pattern.tokens, _NEVER)
         literal = _required_literal(pattern.tokens)
         self._is_plain = bool(literal) and log_pattern.INVALID not in literal  # so invalid UTF-8 does not matter
-        # Readers see a prefix before a note that the files lack. Adding it costs a pass over the block.
-        self._names_notes = "fairway" in pattern.source.lower()
-        self._quick = self._framed = log_pattern.compile_regex("", False)
-        with contextlib.suppress(ValueError):  # too large: more records are picked
-            self._quick = self._framed = log_pattern.compile_regex(literal or anywhere, pattern.ignore_case)
-            self._framed = log_pattern.compile_regex(rf"{_FRAME}(?:(?:{anywhere})|.+(?:{later}))", pattern.ignore_case)
+        # Readers see notes with a prefix that is not in the files. Adding it costs a pass over the block.
+        self._may_match_note_prefix = "fairway" in pattern.source.lower()
+        self._quick_re = self._framed_re = log_pattern.compile_regex("", False)
+        with contextlib.suppress(ValueError):  # if a regex is too large, the earlier and less selective one stays
+            self._quick_re = self._framed_re = log_pattern.compile_regex(literal or at_line_start, pattern.ignore_case)
+            self._framed_re = log_pattern.compile_regex(
+                rf"{_RECORD_HEADER}(?:(?:{at_line_start})|.+(?:{mid_line}))", pattern.ignore_case
+            )
 
     def sift(self, records: bytes, is_hit: Callable[[bytes], bool]) -> None:
-        shown = log_pattern.without_escapes(records)
-        if self._is_plain and not self._names_notes and self._quick.search(shown) is None:
+        """Calls `is_hit` for each record that may match. It must return whether the record really does."""
+        text = log_pattern.without_escapes(records)
+        if self._is_plain and not self._may_match_note_prefix and self._quick_re.search(text) is None:
             return
-        shown = log_pattern.visible(records)
-        if self._names_notes:
-            shown = shown.replace(b"Z note ", b"Z err " + log_format.NOTE_PREFIX)
-        originals = None if shown is records else records.split(b"\n")
+        text = log_pattern.visible(records)
+        if self._may_match_note_prefix:
+            text = text.replace(b"Z note ", b"Z err " + log_format.NOTE_PREFIX)
+        originals = None if text is records else records.split(b"\n")
         offset = index = misses = 0
-        while match := (self._framed if misses > MISSES_MAX else self._quick).search(shown, offset):
-            start = shown.rfind(b"\n", 0, match.start()) + 1
-            end = shown.find(b"\n", match.start())
+        while match := (self._framed_re if misses > MISSES_MAX else self._quick_re).search(text, offset):
+            start = text.rfind(b"\n", 0, match.start()) + 1
+            end = text.find(b"\n", match.start())
             if end < 0:
                 return
             if originals is None:
                 misses += not is_hit(records[start:end])
             else:
-                index += shown.count(b"\n", offset, start) + 1
+                index += text.count(b"\n", offset, start) + 1
                 misses += not is_hit(originals[index - 1])
             offset = end + 1
 
@@ -119,23 +122,23 @@ def _finder_of(search: bytes, follow: bool) -> Finder:
 def _relaxed(tokens: Sequence[str], beginning: str) -> str:
     """Adapts the pattern to multi-line text, with `beginning` in place of ^."""
     anchors = {"^": beginning, r"\A": beginning, "$": "(?m:$)", r"\z": "(?m:$)"}
-    closed = (part.removesuffix(r"\E") + r"\E" if part.startswith(r"\Q") else part for part in tokens)
-    return "".join(anchors.get(part, part) for part in closed)
+    closed_tokens = (token.removesuffix(r"\E") + r"\E" if token.startswith(r"\Q") else token for token in tokens)
+    return "".join(anchors.get(token, token) for token in closed_tokens)
 
 
 def _required_literal(tokens: Sequence[str]) -> str:
     """Returns a pattern for a literal that every match contains, or "". RE2 finds it several times faster."""
     runs: list[list[str]] = [[]]
     depth = 0
-    for index, part in enumerate(tokens):
-        sets_flags = part == "(" and tokens[index + 1] == "?" and tokens[index + 2] != ":"
-        if sets_flags or part.startswith(r"\Q") or (part == "|" and not depth):
+    for index, element in enumerate(tokens):
+        sets_flags = element == "(" and tokens[index + 1] == "?" and tokens[index + 2] != ":"
+        if sets_flags or element.startswith(r"\Q") or (element == "|" and not depth):
             return ""
-        depth += part.startswith("(") - (part == ")")
-        if not depth and _PLAIN.fullmatch(part):
-            runs[-1].append(part)
+        depth += element.startswith("(") - (element == ")")
+        if not depth and _PLAIN.fullmatch(element):
+            runs[-1].append(element)
             continue
-        if runs[-1] and _REPEAT.fullmatch(part):
+        if runs[-1] and _REPEAT.fullmatch(element):
             runs[-1].pop()
         runs.append([])
     longest = max(runs, key=len)

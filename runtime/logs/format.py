@@ -21,25 +21,25 @@ NOTE_PREFIX = b"fairway: "  # what readers see before a note
 
 
 class LineSplitter:
-    """Cuts one stream into records; holds at most one unfinished line."""
+    """Splits one stream into records, buffering at most one unfinished line."""
 
     def __init__(self, stream: str) -> None:
         self._tag = stream.encode()
-        self._rest = b""
-        self._skips = False  # discarding the rest of a line whose start was lost
+        self._unfinished = b""
+        self._skipping = False  # discarding the rest of a line whose start was lost
 
     @property
     def unfinished(self) -> bytes:
         """Returns the unterminated last line, which has at most LINE_BYTES_MAX bytes."""
-        return self._rest
+        return self._unfinished
 
     def feed(self, data: bytes, unix_ns: int) -> bytes:
         """Returns records for the lines that `data` completes, and for the full parts of an overlong line."""
-        if self._skips:
-            _, ended, data = data.partition(b"\n")
-            self._skips = not ended
-        lines = (self._rest + data).split(b"\n")
-        self._rest = lines.pop()
+        if self._skipping:
+            _, newline, data = data.partition(b"\n")
+            self._skipping = not newline
+        lines = (self._unfinished + data).split(b"\n")
+        self._unfinished = lines.pop()
         head = stamp(unix_ns) + b" " + self._tag
         records = []
         for line in lines:
@@ -47,22 +47,22 @@ class LineSplitter:
                 records.append(head + b"+ " + line[:LINE_BYTES_MAX])
                 line = line[LINE_BYTES_MAX:]
             records.append(head + b" " + line)
-        while len(self._rest) > LINE_BYTES_MAX:
-            records.append(head + b"+ " + self._rest[:LINE_BYTES_MAX])
-            self._rest = self._rest[LINE_BYTES_MAX:]
+        while len(self._unfinished) > LINE_BYTES_MAX:
+            records.append(head + b"+ " + self._unfinished[:LINE_BYTES_MAX])
+            self._unfinished = self._unfinished[LINE_BYTES_MAX:]
         return b"\n".join(records) + b"\n" if records else b""
 
     def give_up(self, data: bytes) -> None:
         """Discards `data` and every line that it overlaps."""
-        self._rest = b""
-        self._skips = not data.endswith(b"\n")
+        self._unfinished = b""
+        self._skipping = not data.endswith(b"\n")
 
     def finish(self, unix_ns: int) -> bytes:
         """Returns a record for the unterminated last line, if any, at the end of the stream."""
-        if not self._rest:
+        if not self._unfinished:
             return b""
-        rest = self._rest
-        self._rest = b""
+        rest = self._unfinished
+        self._unfinished = b""
         return stamp(unix_ns) + b" " + self._tag + b" " + rest + b"\n"
 
 
@@ -70,7 +70,8 @@ class LineJoiner:
     """Reassembles long lines from their records."""
 
     def __init__(self) -> None:
-        self._begun: dict[bool, tuple[LogLine, bytearray]] = {}  # by stream: its first record, and all text so far
+        # Each stream's unfinished line, as its first record and all its text so far.
+        self._partial_lines: dict[bool, tuple[LogLine, bytearray]] = {}
 
     @property
     def has_unfinished(self) -> bool:
@@ -88,18 +89,18 @@ class LineJoiner:
         if record[STAMP_LENGTH + 1 :].startswith(b"note "):
             return [*self.rest(), line]
         stream = line.standard_error
-        if stream not in self._begun and not goes_on(record):
+        if stream not in self._partial_lines and not goes_on(record):
             return [line]
-        _, text = self._begun.setdefault(stream, (line, bytearray()))
+        _, text = self._partial_lines.setdefault(stream, (line, bytearray()))
         text.extend(line.text)
         return [] if goes_on(record) and len(text) < JOINED_BYTES_MAX else [self._take(stream)]
 
     def rest(self) -> list[LogLine]:
         """Flushes the unfinished lines."""
-        return [self._take(stream) for stream in list(self._begun)]
+        return [self._take(stream) for stream in list(self._partial_lines)]
 
     def _take(self, stream: bool) -> LogLine:
-        line, text = self._begun.pop(stream)
+        line, text = self._partial_lines.pop(stream)
         line.text = bytes(text)
         return line
 

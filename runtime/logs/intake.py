@@ -19,7 +19,7 @@ from runtime.logs.reader import Position
 
 TAKE_BYTES_MAX = 64 * 1024
 SHORTEN_BYTES = 512 * 1024  # the file is compacted once this much of it has been logged
-_HEAD = struct.Struct("<8sQQQ")  # MAGIC, NUMBER and OFFSET of the log's end, START
+_HEAD = struct.Struct("<8sQQQ")  # MAGIC, the file NUMBER and OFFSET at which the log ends, and START
 _MAGIC = b"fwlog 1\n"
 
 
@@ -33,14 +33,14 @@ def remaining(pending: bytes, appended: Iterable[tuple[bytes, bool]]) -> bytes:
     `appended` has each logged record's text and whether its line continues. Rate limiting may have dropped some lines.
     """
     offset = 0
-    for text, goes_on in appended:
-        found = offset
-        while found >= 0:
-            end = found + len(text)
-            if pending.startswith(text, found) and (goes_on or pending[end : end + 1] in (b"\n", b"")):
-                offset = min(end + (not goes_on), len(pending))
+    for text, continues in appended:
+        line_start = offset
+        while line_start >= 0:
+            end = line_start + len(text)
+            if pending.startswith(text, line_start) and (continues or pending[end : end + 1] in (b"\n", b"")):
+                offset = min(end + (not continues), len(pending))
                 break
-            found = pending.find(b"\n", found) + 1 or -1
+            line_start = pending.find(b"\n", line_start) + 1 or -1
     return pending[offset:]
 
 
@@ -78,9 +78,9 @@ class Intake:
         if self._file < 0:
             self._file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._write_header(end)
-        taken = os.splice(fifo, self._file, TAKE_BYTES_MAX, offset_dst=self._size, flags=os.SPLICE_F_NONBLOCK)
-        data = os.pread(self._file, taken, self._size)
-        self._size += taken
+        count = os.splice(fifo, self._file, TAKE_BYTES_MAX, offset_dst=self._size, flags=os.SPLICE_F_NONBLOCK)
+        data = os.pread(self._file, count, self._size)
+        self._size += count
         return data
 
     def settle(self, rest: bytes, end: Position) -> None:
@@ -120,4 +120,6 @@ class Intake:
             raise
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._start, self._size = file, _HEAD.size, _HEAD.size + len(rest)
+        self._file = file
+        self._start = _HEAD.size
+        self._size = _HEAD.size + len(rest)

@@ -55,7 +55,7 @@ class LogLines:
         async with self._pace.lock(self.choice.share):
             if self._reader is None:
                 self._reader = await trio.to_thread.run_sync(LogReader, self.folder, self.choice, self.follow)
-            changed = self.change()  # before reading: no change goes unseen
+            changed = self.change()  # get the event before reading, so that no change is missed
             lines = await trio.to_thread.run_sync(self._reader.read)
             await self.pace(len(lines or ()))
         if lines is not None:
@@ -73,7 +73,7 @@ class LogLines:
         """Waits for a change. Returns False if not following, or if the log or the requested period has ended."""
         if not self.follow or changed is None:
             return False
-        left_s = self.choice.until_unix_ms / 1000 - clock.unix_s() if self.choice.until_unix_ms else math.inf
-        with trio.move_on_after(max(left_s, 0.0)) as waiting:
+        remaining_s = self.choice.until_unix_ms / 1000 - clock.unix_s() if self.choice.until_unix_ms else math.inf
+        with trio.move_on_after(max(remaining_s, 0.0)) as timeout:
             await changed.wait()
-        return not waiting.cancelled_caught
+        return not timeout.cancelled_caught

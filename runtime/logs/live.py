@@ -53,7 +53,7 @@ class LiveLog:
         self.changed = Signal()
         self.ended = trio.Event()
         self.lost_bytes = 0  # since the last successful write
-        self.files: LogFiles | None = None  # None: nothing is kept
+        self.files: LogFiles | None = None  # None if the output is discarded
         if policy.kept:
             self.files = LogFiles(folder, policy.size_bytes_max, policy.files_max, policy.age_s_max)
         self._rate = LineRate(policy.lines_per_s_max, policy.bytes_per_s_max)
@@ -64,8 +64,8 @@ class LiveLog:
         """Logs what an earlier daemon left pending, and returns whether the log grew. Blocks; raises OSError."""
         if self.files is None:
             return False
-        left = self._streams[stream].intake.load(self._end)
-        return self._append(stream, left) if left else False
+        pending = self._streams[stream].intake.load(self._end)
+        return self._append(stream, pending) if pending else False
 
     def take(self, stream: str) -> bytes:
         """Logs up to TAKE_BYTES_MAX from the FIFO and returns the data, or b"" at EOF.
@@ -76,33 +76,33 @@ class LiveLog:
         source = self.readers[stream].file
         if self.files is None:
             return os.read(source, TAKE_BYTES_MAX)
-        part = self._streams[stream]
+        state = self._streams[stream]
         try:
-            data = part.intake.take(source, self._end)
+            data = state.intake.take(source, self._end)
         except BlockingIOError:
             raise
         except OSError as error:
             data = os.read(source, TAKE_BYTES_MAX)
-            self._lose(part, data, error)
+            self._drop_data(state, data, error)
             return data
         try:
             if data:
                 self._append(stream, data)
             self.lost_bytes = 0
         except OSError as error:
-            self._lose(part, data, error)
+            self._drop_data(state, data, error)
         return data
 
     def finish(self, stream: str) -> bool:
         """Flushes a stream's last line at EOF, and returns whether the log grew. Blocks; raises OSError."""
         if self.files is None:
             return False
-        part = self._streams[stream]
+        state = self._streams[stream]
         now_ns = time.time_ns()
-        records = self._rate.admit(part.splitter.finish(now_ns), now_ns) + self._rate.finish(now_ns)
+        records = self._rate.admit(state.splitter.finish(now_ns), now_ns) + self._rate.finish(now_ns)
         if records:
             self.files.append(records)
-            part.intake.settle(b"", self._end)
+            state.intake.settle(b"", self._end)
         return bool(records)
 
     def note(self, message: str) -> bool:
@@ -115,8 +115,8 @@ class LiveLog:
     def close(self) -> None:
         if self.files is not None:
             self.files.close()
-        for part in self._streams.values():
-            part.intake.close()
+        for state in self._streams.values():
+            state.intake.close()
         for send, _ in self.taps.values():
             send.close()
 
@@ -134,18 +134,18 @@ class LiveLog:
 
     def _append(self, stream: str, data: bytes) -> bool:
         assert self.files is not None
-        part = self._streams[stream]
+        state = self._streams[stream]
         now_ns = time.time_ns()
-        records = self._rate.admit(part.splitter.feed(data, now_ns), now_ns)
+        records = self._rate.admit(state.splitter.feed(data, now_ns), now_ns)
         if records:
             self.files.append(records)
-        part.intake.settle(part.splitter.unfinished, self._end)
+        state.intake.settle(state.splitter.unfinished, self._end)
         return bool(records)
 
-    def _lose(self, part: _Stream, data: bytes, error: OSError) -> None:
+    def _drop_data(self, state: _Stream, data: bytes, error: OSError) -> None:
         if self.lost_bytes == 0:
             log.error("log of task %s loses lines: %s", self._name, error)
         self.lost_bytes += len(data)
-        part.splitter.give_up(data)
+        state.splitter.give_up(data)
         with contextlib.suppress(OSError):
-            part.intake.settle(b"", self._end)
+            state.intake.settle(b"", self._end)

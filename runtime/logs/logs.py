@@ -36,9 +36,9 @@ log = logging.getLogger(__name__)
 WRITER_THREADS_MAX = 2
 DRAIN_WAIT_MS_MAX = 2_000
 OUTPUT_NAMES = {"out": "stdout", "err": "stderr"}
-TAP_CHUNKS_MAX = 16
+TAP_CHUNKS_MAX = 16  # buffered per tap, which is a channel of live output for an attached client
 TAP_STALL_S_MAX = 30.0
-VISITOR_STALL_S_MAX = 2.0
+VISITOR_STALL_S_MAX = 2.0  # replaces TAP_STALL_S_MAX for a client that must not hold up the task
 
 
 class TaskLogs:
@@ -49,8 +49,8 @@ class TaskLogs:
         self._keeper = keeper or NoKeeper()
         self._nursery = nursery
         self._live: dict[str, LiveLog] = {}
-        self._held: dict[str, trio.Event] = {}  # by task, set when a container of it begins to write
-        self._complete: set[str] = set()  # containers whose output has ended
+        self._held: dict[str, trio.Event] = {}  # by task; set when one of its containers starts writing
+        self._ended_containers: set[str] = set()  # containers whose output has ended
         self._limiter = trio.CapacityLimiter(WRITER_THREADS_MAX)
         self._archivers = trio.CapacityLimiter(1)
         self._left_out_lines = 0  # of logs that have ended
@@ -74,8 +74,8 @@ class TaskLogs:
 
     def release(self, task_id: str) -> None:
         """Undoes `hold`."""
-        if (held := self._held.pop(task_id, None)) is not None:
-            held.set()
+        if (hold := self._held.pop(task_id, None)) is not None:
+            hold.set()
 
     def fifo_paths(self, task_id: str, tty: bool) -> tuple[Path, Path | None]:
         """Returns the FIFOs for standard output and standard error. A terminal has only the first."""
@@ -119,7 +119,8 @@ class TaskLogs:
         host's limits. Raises OSError, as on a full disk.
         """
         if task_id not in self._live:
-            self._open(task_id, () if running else ("out",) if tty else STREAMS, policy, writers=True)
+            streams = ("out",) if tty else STREAMS
+            self._open(task_id, () if running else streams, policy, writers=True)
 
     def ship(self, request: ContainerRequest) -> None:
         """Starts sending an attached container's log to the receiver in its spec, if any. Raises OSError."""
@@ -143,21 +144,21 @@ class TaskLogs:
         """
         if task_id in self._live:
             self.expect_end(task_id)
-        elif task_id not in self._complete:
-            left = [path_of(self.folder(task_id), stream) for stream in STREAMS]
-            if any(path.exists() for path in (*left, self._settings.run_folder / "io" / task_id)):
+        elif task_id not in self._ended_containers:
+            journals = [path_of(self.folder(task_id), stream) for stream in STREAMS]
+            if any(path.exists() for path in (*journals, self._settings.run_folder / "io" / task_id)):
                 self._open(task_id, (), policy, writers=False)
             else:
-                self._complete.add(task_id)
+                self._ended_containers.add(task_id)
 
-    def _open(self, task_id: str, made: Sequence[str], policy: LogPolicy | None, *, writers: bool) -> None:
-        """Creates the FIFOs for the streams in `made`, and starts reading all that exist."""
+    def _open(self, task_id: str, streams_to_create: Sequence[str], policy: LogPolicy | None, *, writers: bool) -> None:
+        """Creates the FIFOs for the streams in `streams_to_create`, and starts reading all that exist."""
         policy = policy or default_policy(self._settings)
         readers: dict[str, fifo.FifoReader] = {}
         base = self._settings.run_folder / "io" / task_id
         try:
             for stream in STREAMS:
-                if stream in made:
+                if stream in streams_to_create:
                     fifo.make(base / stream)
                 elif not (base / stream).exists():
                     continue
@@ -168,10 +169,10 @@ class TaskLogs:
                 reader.close()
             raise
         for stream, reader in readers.items():
-            self._keeper.keep(_kept_name(task_id, stream), reader.file)
+            self._keeper.keep(_keeper_name(task_id, stream), reader.file)
         self._live[task_id] = live
-        if (held := self._held.get(log_ids.task_of(task_id))) is not None:
-            held.set()
+        if (hold := self._held.get(log_ids.task_of(task_id))) is not None:
+            hold.set()
             self._held[log_ids.task_of(task_id)] = trio.Event()
         self.shipping.look(log_ids.task_of(task_id), self.folder(task_id))
         self._archive_soon(task_id, live)  # an earlier daemon may have left uncompressed files
@@ -195,9 +196,9 @@ class TaskLogs:
                 self._keeper.drop(name)
         if not self._settled:
             self._settled = True
-            self._nursery.start_soon(self._ship_rests)
+            self._nursery.start_soon(self._resume_shipping)
 
-    async def _ship_rests(self) -> None:
+    async def _resume_shipping(self) -> None:
         for task_id in await self.ids():
             self.shipping.look(task_id, self.folder(task_id))
 
@@ -209,13 +210,13 @@ class TaskLogs:
                 await self.ended(task_id)
             live.scope.cancel()
             await live.ended.wait()
-        self._complete.discard(task_id)
+        self._ended_containers.discard(task_id)
         for stream in STREAMS:
-            self._keeper.drop(_kept_name(task_id, stream))
+            self._keeper.drop(_keeper_name(task_id, stream))
         shutil.rmtree(self._settings.run_folder / "io" / task_id, ignore_errors=True)
 
     async def ended(self, task_id: str) -> None:
-        """Waits until nothing more can come from the task, at most DRAIN_WAIT_MS_MAX."""
+        """Waits up to DRAIN_WAIT_MS_MAX for the task's output to end."""
         live = self._live.get(task_id)
         if live is not None:
             with trio.move_on_after(DRAIN_WAIT_MS_MAX / 1000):
@@ -224,7 +225,7 @@ class TaskLogs:
     def read(self, task_id: str, follow: bool, choice: LogChoice = ALL) -> LogLines:
         """Returns the log's lines in order. With `follow`, they continue until the task ends.
 
-        Raises NotFound where the task has no log on this host.
+        Raises NotFound if the task has no log on this host.
         """
         if not self.folder(task_id).is_dir():
             raise NotFound(f"task {task_id} has no log on this host")
@@ -233,9 +234,11 @@ class TaskLogs:
     def change_of(self, task_id: str) -> trio.Event | None:
         """Returns an event that is set when the log grows or ends, or None if it has ended."""
         live = self._live.get(task_id)
-        if live is None and (held := self._held.get(task_id)) is not None:
-            parts = (part for container_id, part in self._live.items() if log_ids.task_of(container_id) == task_id)
-            return next((part.changed.next for part in parts), held)
+        if live is None and (hold := self._held.get(task_id)) is not None:
+            live_logs = (
+                live_log for container_id, live_log in self._live.items() if log_ids.task_of(container_id) == task_id
+            )
+            return next((live_log.changed.next for live_log in live_logs), hold)
         return live.changed.next if live else None
 
     async def ids(self) -> Sequence[str]:
@@ -254,12 +257,12 @@ class TaskLogs:
                 async with trio.open_nursery() as nursery:
                     for stream in STREAMS:
                         nursery.start_soon(self._read_stream, task_id, live, stream, live.readers.get(stream))
-        except* Exception as group:  # one task's log must never end the others'
+        except* Exception as group:  # a failure in one task's log must not stop the other logs
             log.error("log of task %s stops: %s", task_id, group.exceptions[0])
         finally:
             self._live.pop(task_id, None)
             self._left_out_lines += live.left_out_lines
-            self._complete.add(task_id)
+            self._ended_containers.add(task_id)
             live.close()
             live.ended.set()
             live.wake()
@@ -283,24 +286,26 @@ class TaskLogs:
                             break
                 if ended or live.scope.cancel_called:
                     await self._write(task_id, live, live.finish, stream)
-                    self._keeper.drop(_kept_name(task_id, stream))
+                    self._keeper.drop(_keeper_name(task_id, stream))
                 if reader is not None:
                     reader.close()
 
     async def _read_fifo(self, task_id: str, live: LiveLog, stream: str, reader: fifo.FifoReader) -> None:
-        waits = live.writers  # reading before a writer connects would look like EOF
-        first = True
+        must_wait = live.writers  # reading before a writer connects would look like EOF
+        is_first_read = True
         while True:
-            if waits and live.taps:
+            if must_wait and live.taps:
                 await reader.wait()
-            elif waits and (last := await self._rounds.watch(live, stream, lambda: self._grown(task_id, live))):
-                await _send_to_taps(live, stream, last)
+            elif must_wait and (
+                chunk := await self._rounds.watch(live, stream, lambda: self._on_growth(task_id, live))
+            ):
+                await _send_to_taps(live, stream, chunk)
             data = await self._take(task_id, live, stream)
-            if data == b"" or (data is None and first and not live.writers):  # held open but not written to
+            if data == b"" or (data is None and is_first_read and not live.writers):  # held open but not written to
                 return
             # A FIFO opened without a writer never signals EOF to poll.
-            waits = data is None or (live.writers and len(data) < TAKE_BYTES_MAX)
-            first = False
+            must_wait = data is None or (live.writers and len(data) < TAKE_BYTES_MAX)
+            is_first_read = False
             if data:
                 await _send_to_taps(live, stream, data)
 
@@ -312,18 +317,18 @@ class TaskLogs:
         except BlockingIOError:
             return None
         if data:
-            self._grown(task_id, live)
+            self._on_growth(task_id, live)
         return data
 
-    async def _write(self, task_id: str, live: LiveLog, part: Callable[[str], bool], stream: str) -> None:
+    async def _write(self, task_id: str, live: LiveLog, write: Callable[[str], bool], stream: str) -> None:
         try:
             async with live.lock:
-                added = await trio.to_thread.run_sync(part, stream, limiter=self._limiter)
+                grew = await trio.to_thread.run_sync(write, stream, limiter=self._limiter)
         except OSError as error:
             log.error("log of task %s loses a line: %s", task_id, error)
         else:
-            if added:
-                self._grown(task_id, live)
+            if grew:
+                self._on_growth(task_id, live)
 
     def _note(self, task_id: str, message: str) -> None:
         """Schedules a note for the task's log, if the log is still open."""
@@ -332,7 +337,7 @@ class TaskLogs:
                 self._nursery.start_soon(self._write, container_id, live, live.note, message)
                 return
 
-    def _grown(self, task_id: str, live: LiveLog) -> None:
+    def _on_growth(self, task_id: str, live: LiveLog) -> None:
         if live.files is not None and live.files.rotated:
             live.files.rotated = False
             self._archive_soon(task_id, live)
@@ -361,17 +366,17 @@ class TaskLogs:
 async def _send_to_taps(live: LiveLog, stream: str, data: bytes) -> None:
     """Sends data to the taps, dropping any that stall so that a dead client cannot block the task."""
     for output, (send, stall_s_max) in list(live.taps.items()):
-        with trio.move_on_after(stall_s_max) as waiting:
+        with trio.move_on_after(stall_s_max) as timeout:
             try:
                 await send.send((OUTPUT_NAMES[stream], data))
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 live.taps.pop(output, None)
-        if waiting.cancelled_caught:
+        if timeout.cancelled_caught:
             live.taps.pop(output, None)
             send.close()
 
 
-def _kept_name(task_id: str, stream: str) -> str:
+def _keeper_name(task_id: str, stream: str) -> str:
     return f"{task_id}.{stream}"
 
 

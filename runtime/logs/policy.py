@@ -56,20 +56,20 @@ def labels(spec: objects_pb2.ContainerSpec, settings: RuntimeSettings) -> dict[s
     if not policy.kept:
         return {LABEL: _NOTHING}
     numbers = [policy.size_bytes_max, policy.files_max, int(policy.compress)]
-    more = [policy.age_s_max, policy.lines_per_s_max, policy.bytes_per_s_max]
-    numbers += more if any(more) else []  # an older daemon cannot read those
+    extra_limits = [policy.age_s_max, policy.lines_per_s_max, policy.bytes_per_s_max]
+    numbers += extra_limits if any(extra_limits) else []  # an older daemon cannot parse the extra limits
     return {LABEL: " ".join(map(str, numbers))}
 
 
-def from_labels(found: Mapping[str, str], settings: RuntimeSettings) -> LogPolicy:
+def from_labels(container_labels: Mapping[str, str], settings: RuntimeSettings) -> LogPolicy:
     """Decodes the policy, falling back to the host's if the label is missing or invalid."""
-    text = found.get(LABEL, "")
+    text = container_labels.get(LABEL, "")
     host = default_policy(settings)
     if text == _NOTHING:
         return LogPolicy(host.size_bytes_max, host.files_max, kept=False)
     try:
-        size_bytes, files, compress, *more = map(int, text.split())
-        age_s, lines_per_s, bytes_per_s = more or (0, 0, 0)
+        size_bytes, files, compress, *extra_limits = map(int, text.split())
+        age_s, lines_per_s, bytes_per_s = extra_limits or (0, 0, 0)
     except ValueError:
         return host
     return LogPolicy(size_bytes, files, bool(compress), True, age_s, lines_per_s, bytes_per_s)

@@ -1,7 +1,7 @@
-"""Bounds how much a host reads of logs for one tenant's limited callers.
+"""Limits how fast a host reads logs for a tenant's rate-limited callers.
 
-Flow control cannot do that: it holds a stream back only after megabytes, and hundreds of followers that each get a
-few lines at a time keep the daemon busy long before.
+Flow control is not enough. It holds a stream back only after megabytes, and hundreds of followers that each get a few
+lines at a time overload the daemon long before that.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import trio
 from proto.process.leaky_bucket import LeakyBucket
 
 READS_PER_S_MAX = 50
-LINES_PER_READ = 80  # cost as much as one read
+LINES_PER_READ = 80  # this many lines cost as much as one read
 SEARCH_CORES_MAX = 0.5
 BURST_S = 5.0
 

@@ -28,8 +28,10 @@ class Position:
 
 
 class LogReader:
-    """Reads the lines that are asked for. Unless it follows the log, it ends where the log ended when it was made,
-    however fast the task writes meanwhile."""
+    """Reads the selected lines of a log.
+
+    Unless it follows the log, it stops where the log ended when the reader was created, however fast the task writes.
+    """
 
     def __init__(
         self,
@@ -63,14 +65,14 @@ class LogReader:
 
     def read_records(self) -> bytes | None:
         """Returns the next batch as raw records, or None at the current end."""
-        records, after = _next_records(self._folder, self._position, self._end, self._snapshot)
-        if after == self._position:
+        records, next_position = _next_records(self._folder, self._position, self._end, self._snapshot)
+        if next_position == self._position:
             if self._end is not None or not self._was_truncated():
                 return None
-            after = Position(after.number, 0)
-        self.gap_count += is_gap(self._folder, self._position, after, bool(records))
-        self._position = after
-        self._snapshot.release_before(after.number)
+            next_position = Position(next_position.number, 0)
+        self.gap_count += is_gap(self._folder, self._position, next_position, bool(records))
+        self._position = next_position
+        self._snapshot.release_before(next_position.number)
         return records
 
     def _was_truncated(self) -> bool:
@@ -86,75 +88,76 @@ class LogReader:
 
 
 def is_gap(folder: Path, before: Position, after: Position, has_read: bool) -> bool:
-    """Returns whether one read has passed over lines that rotation had deleted."""
+    """Returns whether a read skipped lines because rotation had deleted them."""
     if before.number == 0 or after.number <= before.number:
         return False
-    # Leaving a finished file reads nothing. A log of one file deletes it at once, also if it was read to its end.
+    # Moving on from a finished file reads nothing. A log limited to one file deletes the old file at once, even if it
+    # was read to its end.
     return after.number > before.number + 1 or (has_read and after.number + 1 in log_files.numbers(folder))
 
 
 def _start_position(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Position:
     """Returns where to start reading, according to `tail_lines` or `since_unix_ms`."""
-    present = snapshot.numbers
+    numbers = snapshot.numbers
     if choice.tail_lines > 0 and (not choice.counts_all or choice.tail_lines <= LOOKED_AT_MAX):
         return _before_last_chosen(snapshot, choice)
     if choice.tail_lines >= 0:
         return _before_last(snapshot, choice.tail_lines)
-    for number in present:
+    for number in numbers:
         try:
             if log_files.changed_unix_ms(folder, number) < choice.since_unix_ms:
                 continue
         except OSError:
             pass  # removed just now: the snapshot may still have it
         return Position(number, 0)
-    return Position(present[-1], 0) if present else Position(0, 0)
+    return Position(numbers[-1], 0) if numbers else Position(0, 0)
 
 
 def read_batch(folder: Path, position: Position) -> tuple[list[LogLine], Position]:
     """Returns the next records and the position after them, which is unchanged at the current end."""
-    records, after = _next_records(folder, position)
+    records, next_position = _next_records(folder, position)
     parsed = map(log_format.parse, records.split(b"\n"))
-    return [line for line in parsed if line is not None], after
+    return [line for line in parsed if line is not None], next_position
 
 
 def texts_after(folder: Path, position: Position, stream: str) -> Iterator[tuple[bytes, bool]]:
     """Yields the text of a stream's records from `position` on, and whether each line continues."""
     while True:
-        records, after = _next_records(folder, position)
+        records, next_position = _next_records(folder, position)
         for record in records.split(b"\n"):
             tag, _, text = record[log_format.STAMP_LENGTH + 1 :].partition(b" ")
             if tag.rstrip(b"+") == stream.encode():
                 yield text, tag.endswith(b"+")
-        if after == position:
+        if next_position == position:
             return
-        position = after
+        position = next_position
 
 
 def _next_records(
     folder: Path, position: Position, until: Position | None = None, snapshot: Snapshot | None = None
 ) -> tuple[bytes, Position]:
-    # Listed before reading: a file with a successor is complete.
-    listed = log_files.numbers(folder) if until is None else []
-    present = sorted({*listed, *(snapshot.numbers if snapshot else ())})
-    if position.number not in present:
-        later = [number for number in present if number > position.number]
-        if not later:
+    # List the files before reading, so that a file with a successor is known to be complete.
+    on_disk = log_files.numbers(folder) if until is None else []
+    numbers = sorted({*on_disk, *(snapshot.numbers if snapshot else ())})
+    if position.number not in numbers:
+        later_numbers = [number for number in numbers if number > position.number]
+        if not later_numbers:
             return b"", position
-        position = Position(later[0], 0)
-    left_bytes = BATCH_BYTES_MAX
+        position = Position(later_numbers[0], 0)
+    limit_bytes = BATCH_BYTES_MAX
     if until is not None and position.number >= until.number:
-        left_bytes = until.offset_bytes - position.offset_bytes if position.number == until.number else 0
-        if left_bytes <= 0:
+        limit_bytes = until.offset_bytes - position.offset_bytes if position.number == until.number else 0
+        if limit_bytes <= 0:
             return b"", position
     try:
         opened = snapshot.open(position.number) if snapshot else open_by_name(folder, position.number)
-        data = _data_at(opened, position.offset_bytes)[:left_bytes]
+        data = _data_at(opened, position.offset_bytes)[:limit_bytes]
     except FileNotFoundError:
         return b"", Position(position.number + 1, 0)
     end = data.rfind(b"\n") + 1
     if end == 0 and len(data) < log_files.RECORD_BYTES_MAX:
-        later = [number for number in present if number > position.number]
-        return b"", Position(later[0], 0) if later else position
+        later_numbers = [number for number in numbers if number > position.number]
+        return b"", Position(later_numbers[0], 0) if later_numbers else position
     # No record is this long, so data without a newline is garbage and is skipped.
     return data[:end], Position(position.number, position.offset_bytes + (end or len(data)))
 
@@ -189,54 +192,54 @@ def backwards(snapshot: Snapshot, number: int) -> Iterator[tuple[int, bytes]]:
 
 def _to_next_record(file: int, offset_bytes: int) -> int:
     """Returns the distance to the next record, or 0 in garbage. An extra read is cheaper than slicing a block."""
-    short = os.pread(file, USUAL_RECORD_BYTES, offset_bytes).find(b"\n") + 1
-    return short or os.pread(file, log_files.RECORD_BYTES_MAX, offset_bytes).find(b"\n") + 1
+    distance = os.pread(file, USUAL_RECORD_BYTES, offset_bytes).find(b"\n") + 1
+    return distance or os.pread(file, log_files.RECORD_BYTES_MAX, offset_bytes).find(b"\n") + 1
 
 
 def _before_last(snapshot: Snapshot, lines: int) -> Position:
-    """Reads backwards, block by block, until `lines` line ends were seen."""
-    present = snapshot.numbers
-    if not present:
+    """Returns the position before the last `lines` records, found by counting newlines backwards."""
+    numbers = snapshot.numbers
+    if not numbers:
         return Position(0, 0)
-    wanted = lines + 1  # the end of the record before counts too
-    for number in reversed(present):
+    newlines_needed = lines + 1  # including the newline of the preceding record
+    for number in reversed(numbers):
         try:
             for start, data in backwards(snapshot, number):
                 count = data.count(b"\n")
-                if count >= wanted:
+                if count >= newlines_needed:
                     offset = len(data)
-                    for _ in range(wanted):
+                    for _ in range(newlines_needed):
                         offset = data.rfind(b"\n", 0, offset)
                     return Position(number, start + offset + 1)
-                wanted -= count
+                newlines_needed -= count
         except FileNotFoundError:
             break
-    return Position(present[0], 0)
+    return Position(numbers[0], 0)
 
 
 def _before_last_chosen(snapshot: Snapshot, choice: LogChoice) -> Position:
     """Works like `_before_last`, but examines each record, to apply filters and count split lines once."""
-    present = snapshot.numbers
-    wanted = choice.tail_lines
-    found = Position(0, 0)
-    for number in reversed(present):
+    numbers = snapshot.numbers
+    lines_needed = choice.tail_lines
+    position = Position(0, 0)
+    for number in reversed(numbers):
         try:
             for start, data in backwards(snapshot, number):
                 end = len(data) - 1
                 while end >= 0:
-                    first = data.rfind(b"\n", 0, end) + 1
-                    record = data[first:end]
+                    begin = data.rfind(b"\n", 0, end) + 1
+                    record = data[begin:end]
                     if log_format.goes_on(record):
-                        if wanted == 0 and choice.has_record(record):
-                            found = Position(number, start + first)  # the beginning of that line
-                    elif wanted == 0:
-                        return found
+                        if lines_needed == 0 and choice.has_record(record):
+                            position = Position(number, start + begin)  # an earlier part of the oldest selected line
+                    elif lines_needed == 0:
+                        return position
                     elif choice.has_record(record):
-                        wanted -= 1
-                        found = Position(number, start + first)
-                    end = first - 1
+                        lines_needed -= 1
+                        position = Position(number, start + begin)
+                    end = begin - 1
         except FileNotFoundError:
             break
-    if wanted == 0:
-        return found
-    return Position(present[0], 0) if present else Position(0, 0)
+    if lines_needed == 0:
+        return position
+    return Position(numbers[0], 0) if numbers else Position(0, 0)

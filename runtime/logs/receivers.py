@@ -19,13 +19,13 @@ from proto.rules import log_receivers
 from runtime.logs.reader import Position
 from runtime.model import ContainerRequest
 
-_DESCRIPTION = "receiver.json"
-_PLACE = "sent"
+_RECEIVER_FILE = "receiver.json"
+_POSITION_FILE = "sent"
 
 
 @dataclass(frozen=True)
 class Receiver:
-    driver: str  # of log_receivers.DRIVERS
+    driver: str  # one of log_receivers.DRIVERS
     options: Mapping[str, str]
     # Values for the tag template, keyed by log_receivers.TAG_FIELDS. The field's name is a key in receiver.json.
     words: Mapping[str, str]
@@ -74,17 +74,17 @@ def from_request(request: ContainerRequest, task_id: str, node: str) -> Receiver
 
 def keep(folder: Path, receiver: Receiver) -> None:
     """Saves the receiver atomically. Raises OSError."""
-    temporary = folder / f"{_DESCRIPTION}.new"
+    temporary = folder / f"{_RECEIVER_FILE}.new"
     temporary.write_text(json.dumps(dataclasses.asdict(receiver)))
-    temporary.replace(folder / _DESCRIPTION)
+    temporary.replace(folder / _RECEIVER_FILE)
 
 
 def load_saved(folder: Path) -> Receiver | None:
     """Loads the receiver. Returns None if there is none or everything has been sent."""
     try:
-        found = json.loads((folder / _DESCRIPTION).read_bytes())
+        saved = json.loads((folder / _RECEIVER_FILE).read_bytes())
         receiver = Receiver(
-            found["driver"], found["options"], found["words"], found.get("own", True), tuple(found.get("closed", ()))
+            saved["driver"], saved["options"], saved["words"], saved.get("own", True), tuple(saved.get("closed", ()))
         )
         _ = receiver.address
     except (OSError, ValueError, KeyError, TypeError):
@@ -95,14 +95,14 @@ def load_saved(folder: Path) -> Receiver | None:
 def forget(folder: Path) -> None:
     """Removes the receiver once everything is sent. The position stays for the task's next container."""
     with contextlib.suppress(OSError):
-        (folder / _DESCRIPTION).unlink()
+        (folder / _RECEIVER_FILE).unlink()
 
 
 class SendPosition:
     """Tracks how much of a log has been sent."""
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / _PLACE
+        self._path = folder / _POSITION_FILE
         try:
             number, offset_bytes = map(int, self._path.read_text().split())
             self.position = Position(number, offset_bytes)

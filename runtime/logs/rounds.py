@@ -1,8 +1,8 @@
-"""Moves the output of all tasks into their logs in shared rounds.
+"""Moves the output of all tasks into their logs in batches, called rounds.
 
 Waking a trio task and handing work to a thread costs several times as much as writing a few lines. So one epoll
-watches all FIFOs, and one call in a thread empties all that hold something. Every special case goes back
-to the stream's own trio task (logs.py).
+instance watches all FIFOs, and one call in a thread drains all that have data. Special cases are handed back to the
+stream's own trio task (logs.py).
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _ONCE = select.EPOLLIN | select.EPOLLONESHOT
 class _WatchedStream:
     live: LiveLog
     stream: str
-    grown: Callable[[], None]
+    on_growth: Callable[[], None]
     released: trio.Event = field(default_factory=trio.Event)
     ending: bool = False  # every writer has closed
-    taken: bytes = b""
+    taken: bytes = b""  # the data of the last read
     failure: Exception | None = None
 
 
@@ -41,14 +41,14 @@ class Rounds:
         self._epoll = select.epoll()
         self._watched: dict[int, _WatchedStream] = {}  # by the FIFO's descriptor
 
-    async def watch(self, live: LiveLog, stream: str, grown: Callable[[], None]) -> bytes:
+    async def watch(self, live: LiveLog, stream: str, on_growth: Callable[[], None]) -> bytes:
         """Logs a stream until it needs the caller: it ends, has a tap, or holds more than one read can return.
 
-        Returns what was logged last, for the taps; it may be nothing. Calls `grown` after each read.
+        Returns the last data that was logged, which may be empty, for the taps. Calls `on_growth` after each read.
         """
         file = live.readers[stream].file
         self._epoll.register(file, _ONCE)
-        watched = self._watched[file] = _WatchedStream(live, stream, grown)
+        watched = self._watched[file] = _WatchedStream(live, stream, on_growth)
         try:
             await watched.released.wait()
         finally:
@@ -73,7 +73,7 @@ class Rounds:
                 await trio.lowlevel.wait_readable(self._epoll)
 
     async def _round(self, ready: Sequence[tuple[int, int]]) -> None:
-        due: dict[int, _WatchedStream] = {}
+        to_drain: dict[int, _WatchedStream] = {}
         locked: set[LiveLog] = set()
         for file, events in ready:
             watched = self._watched[file]
@@ -81,30 +81,30 @@ class Rounds:
             if live.taps or (live not in locked and live.lock.locked()):
                 watched.released.set()
                 continue
-            due[file] = watched
+            to_drain[file] = watched
             watched.ending = events != select.EPOLLIN
             if live not in locked:
                 live.lock.acquire_nowait()
                 locked.add(live)
         try:
             with contextlib.suppress(RuntimeError):  # no thread can be started: all streams return to their own tasks
-                await trio.to_thread.run_sync(_drain, list(due.values()), limiter=self._threads)
+                await trio.to_thread.run_sync(_drain, list(to_drain.values()), limiter=self._threads)
         finally:
             for live in locked:
                 live.lock.release()
-        for file, watched in due.items():
+        for file, watched in to_drain.items():
             if watched.taken:
-                watched.grown()
-            leaves = watched.ending or watched.live.taps or watched.released.is_set()
-            if 0 < len(watched.taken) < TAKE_BYTES_MAX and not leaves:
+                watched.on_growth()
+            must_release = watched.ending or watched.live.taps or watched.released.is_set()
+            if 0 < len(watched.taken) < TAKE_BYTES_MAX and not must_release:
                 watched.taken = b""
                 self._epoll.modify(file, _ONCE)
             else:
                 watched.released.set()
 
 
-def _drain(due: Sequence[_WatchedStream]) -> None:
-    for watched in due:
+def _drain(streams: Sequence[_WatchedStream]) -> None:
+    for watched in streams:
         try:
             watched.taken = watched.live.take(watched.stream)
         except BlockingIOError:

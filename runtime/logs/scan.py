@@ -26,8 +26,8 @@ Groups = list[list[LogLine]]
 @dataclass
 class Step:
     groups: Groups = field(default_factory=list)
-    scanned_unix_ns: int = 0  # 0: not known yet
-    at_end: bool = False  # the log may still grow
+    scanned_unix_ns: int = 0  # the time that the search has reached, or 0 if not known yet
+    at_end: bool = False  # the search reached the current end, but the log may still grow
     busy_s: float = 0.0
 
 
@@ -45,14 +45,14 @@ class Scan:
     def step(self) -> Step:
         """Searches until it reaches STEP_S, STEP_LINES or the end. Raises OSError."""
         step = Step()
-        began_s = time.thread_time()
+        start_s = time.thread_time()
         lines = 0
         while step.busy_s < STEP_S and lines < STEP_LINES and not step.at_end:
             groups = next(self._work, None)
             step.at_end = groups is None
             step.groups += groups or []
             lines += sum(map(len, groups or []))
-            step.busy_s = time.thread_time() - began_s
+            step.busy_s = time.thread_time() - start_s
         step.scanned_unix_ns = self._scanned_unix_ns
         return step
 
@@ -70,7 +70,7 @@ class Scan:
         for block in blocks.newest_first(self._folder, Snapshot(self._folder), self._choice.since_unix_ms):
             if self._selection.is_complete:
                 return
-            records = self._in_time(blocks.join_split_lines(block.records))
+            records = self._if_in_period(blocks.join_split_lines(block.records))
             self._note_time(block.records)
             yield self._selection.feed(records)
 
@@ -88,35 +88,35 @@ class Scan:
                 yield None
                 continue
             self._note_time(records[records.rfind(b"\n", 0, -1) + 1 :])
-            yield self._selection.feed(self._in_time(self._joiner.feed(records)))
+            yield self._selection.feed(self._if_in_period(self._joiner.feed(records)))
 
     def _before_last_hits(self, snapshot: Snapshot) -> Iterator[Position]:
-        """Goes back until it has passed enough hits. The last position is where to begin."""
+        """Scans backwards until it has passed enough matches. The last position yielded is where reading starts."""
         hits = 0
-        beyond_lines = 0  # lines before the block of the oldest hit so far
+        context_count = 0  # lines before the block of the oldest hit so far
         start = Position(0, 0)
         for block in blocks.newest_first(self._folder, snapshot, self._choice.since_unix_ms):
-            records = self._in_time(blocks.join_split_lines(block.records))
-            found = len(self._selection.hits(records))
-            is_needed = start == Position(0, 0) or (found and hits < self._choice.tail_lines)
-            lacks_context = beyond_lines < self._finder.search.context_lines
+            records = self._if_in_period(blocks.join_split_lines(block.records))
+            block_hits = len(self._selection.hits(records))
+            is_needed = start == Position(0, 0) or (block_hits and hits < self._choice.tail_lines)
+            lacks_context = context_count < self._finder.search.context_lines
             if is_needed or lacks_context:
                 start = block.start
                 self._joiner = blocks.ForwardJoiner(block.lead)
-                hits += found
-                counted = 0 if is_needed else sum(map(self._choice.has_whole_record, records.split(b"\n")))
-                beyond_lines = 0 if is_needed else beyond_lines + counted
+                hits += block_hits
+                block_lines = 0 if is_needed else sum(map(self._choice.has_whole_record, records.split(b"\n")))
+                context_count = 0 if is_needed else context_count + block_lines
             elif hits >= self._choice.tail_lines:
                 break
             yield start
         self._selection = Selection(self._finder, self._choice, skipped=max(0, hits - self._choice.tail_lines))
 
-    def _in_time(self, records: bytes) -> bytes:
+    def _if_in_period(self, records: bytes) -> bytes:
         """Returns the block, or b"" if it lies entirely outside the requested period."""
         if not (self._choice.since_unix_ms or self._choice.until_unix_ms):
             return records
         last = records.rfind(b"\n", 0, -1) + 1
-        sides = {self._choice.side_of(records[place : place + log_format.STAMP_LENGTH]) for place in (0, last)}
+        sides = {self._choice.side_of(records[offset : offset + log_format.STAMP_LENGTH]) for offset in (0, last)}
         return b"" if sides in ({-1}, {1}) and not blocks.may_have_parts(records) else records
 
     def _note_time(self, records: bytes) -> None:

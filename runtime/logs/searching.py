@@ -23,20 +23,20 @@ class Searches:
     def __init__(self) -> None:
         self._slots = FairSlots(THREADS_MAX)
 
-    async def run(self, log: LogLines, search: LogSearch, found: Callable[[Step], Awaitable[None]]) -> None:
+    async def run(self, log: LogLines, search: LogSearch, on_step: Callable[[Step], Awaitable[None]]) -> None:
         """Searches what `log` would read. Raises OSError, or ValueError for an invalid search."""
         share = log.choice.share
-        finder = await self._in_turn(share, lambda: finder_of(search, follow=log.follow))
+        finder = await self._run_in_slot(share, lambda: finder_of(search, follow=log.follow))
         with contextlib.closing(Scan(log.folder, log.choice, finder, log.follow)) as scan:
             while True:
-                changed = log.change()  # before reading: no change goes unseen
-                step = await self._in_turn(share, scan.step)
-                await found(step)
+                changed = log.change()  # get the event before reading, so that no change is missed
+                step = await self._run_in_slot(share, scan.step)
+                await on_step(step)
                 await log.pace(sum(map(len, step.groups)), step.busy_s)
                 if step.at_end and not await log.more_comes(changed):
                     break
-            await found(Step(await self._in_turn(share, scan.rest)))
+            await on_step(Step(await self._run_in_slot(share, scan.rest)))
 
-    async def _in_turn(self, share: str, work: Callable[[], T]) -> T:
+    async def _run_in_slot(self, share: str, work: Callable[[], T]) -> T:
         async with self._slots.taken(share):
             return await trio.to_thread.run_sync(work)

@@ -11,7 +11,7 @@ from runtime.logs.choice import LogChoice
 from runtime.logs.finder import Finder
 
 CONTEXT_BYTES_MAX = 4 << 20  # of lines buffered as context for the next match
-GROUP_BYTES_MAX = 1 << 20  # newest first: a longer run of adjacent lines comes as several groups
+GROUP_BYTES_MAX = 1 << 20  # when searching newest first, longer runs of adjacent lines are split into groups
 
 
 class Selection:
@@ -21,66 +21,68 @@ class Selection:
         """Prepares to skip the first `skipped` matches and select the next `wanted`."""
         self._finder = finder
         self._choice = choice
-        self._skipped = skipped
-        self._wanted = wanted
+        self._hits_to_skip = skipped
+        self._hits_needed = wanted
         self._context_lines = finder.search.context_lines
         self._backwards = finder.search.newest_first
-        self._waiting: deque[bytes] = deque(maxlen=self._context_lines)  # records since the last one that was chosen
-        self._owed = 0  # lines of context after the last hit
-        self._apart = True  # whether a line was left out since the last one that was chosen
+        self._context_before: deque[bytes] = deque(maxlen=self._context_lines)  # records since the last selected one
+        self._context_after_count = 0  # context lines still to select after the last hit
+        self._after_gap = True  # whether a line was left out since the last one that was chosen
         self._group: list[LogLine] = []
         self._group_bytes = 0
-        self._ready: list[list[LogLine]] = []
+        self._ready_groups: list[list[LogLine]] = []
 
     @property
     def is_complete(self) -> bool:
-        return self._wanted <= 0 and not self._owed
+        return self._hits_needed <= 0 and not self._context_after_count
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
         return [hit for hit in self._finder.hits(records) if self._choice.has(hit[1])]
 
     def feed(self, records: bytes) -> list[list[LogLine]]:
+        """Returns the groups of lines that this block completes."""
         hits = self.hits(records)
         if not self._context_lines:
-            return [[line] for _, line in (reversed(hits) if self._backwards else hits) if self._counts()]
+            return [[line] for _, line in (reversed(hits) if self._backwards else hits) if self._count_hit()]
         by_record = dict(hits)
-        for record in self._records(records, only_last=not hits and not self._owed):
-            if record in by_record and self._counts():
-                while self._waiting:
-                    self._choose_context(self._waiting.popleft())
+        for record in self._records(records, only_last=not hits and not self._context_after_count):
+            if record in by_record and self._count_hit():
+                while self._context_before:
+                    self._choose_context(self._context_before.popleft())
                 line = LogLine()
                 line.CopyFrom(by_record[record])  # equal records share one
                 self._choose(line)
-                self._owed = self._context_lines
-            elif self._owed:
-                self._owed -= 1
+                self._context_after_count = self._context_lines
+            elif self._context_after_count:
+                self._context_after_count -= 1
                 self._choose_context(record)
             else:
-                if not self._apart and len(self._waiting) == self._context_lines:
+                if not self._after_gap and len(self._context_before) == self._context_lines:
                     self._close_group()
-                    self._apart = True
-                self._waiting.append(record)
-        size_bytes = sum(map(len, self._waiting))
+                    self._after_gap = True
+                self._context_before.append(record)
+        size_bytes = sum(map(len, self._context_before))
         while size_bytes > CONTEXT_BYTES_MAX:
-            size_bytes -= len(self._waiting.popleft())
+            size_bytes -= len(self._context_before.popleft())
             self._close_group()
-            self._apart = True
-        ready = self._ready
-        self._ready = []
+            self._after_gap = True
+        ready = self._ready_groups
+        self._ready_groups = []
         return ready
 
     def rest(self) -> list[list[LogLine]]:
         self._close_group()
-        ready = self._ready
-        self._ready = []
+        ready = self._ready_groups
+        self._ready_groups = []
         return ready
 
-    def _counts(self) -> bool:
-        if self._skipped:
-            self._skipped -= 1
+    def _count_hit(self) -> bool:
+        """Counts a match, and returns whether it is selected."""
+        if self._hits_to_skip:
+            self._hits_to_skip -= 1
             return False
-        self._wanted -= 1
-        return self._wanted >= 0
+        self._hits_needed -= 1
+        return self._hits_needed >= 0
 
     def _records(self, records: bytes, *, only_last: bool) -> list[bytes]:
         """Returns the requested records in search order. With `only_last`, the context plus one line suffices."""
@@ -89,8 +91,8 @@ class Selection:
             edge = records.split(b"\n", count)[:-1] if self._backwards else records.rsplit(b"\n", count + 1)[1:-1]
             if len(edge) == count and all(map(self._choice.has_whole_record, edge)):
                 return edge[::-1] if self._backwards else edge
-        chosen = list(filter(self._choice.has_whole_record, records.split(b"\n")))
-        return chosen[::-1] if self._backwards else chosen
+        selected = list(filter(self._choice.has_whole_record, records.split(b"\n")))
+        return selected[::-1] if self._backwards else selected
 
     def _choose_context(self, record: bytes) -> None:
         if (line := log_format.parse(record)) is not None:
@@ -104,13 +106,13 @@ class Selection:
             if self._group_bytes > GROUP_BYTES_MAX:
                 self._close_group()
         else:
-            line.begins_group = self._apart
-            self._ready.append([line])
-        self._apart = False
+            line.begins_group = self._after_gap
+            self._ready_groups.append([line])
+        self._after_gap = False
 
     def _close_group(self) -> None:
         if self._group:
             self._group[-1].begins_group = True
-            self._ready.append(self._group[::-1])
+            self._ready_groups.append(self._group[::-1])
             self._group = []
             self._group_bytes = 0

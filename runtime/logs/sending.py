@@ -35,7 +35,7 @@ HTTP_S_MAX = 10.0
 HTTP_THREADS_MAX = 4
 ANSWER_BYTES_MAX = 64 * 1024
 _SEALS = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SEAL
-_RETRIED = (408, 429, 502, 503, 504)  # of the OTLP specification, and 408
+_RETRIED_STATUSES = (408, 429, 502, 503, 504)  # those that the OTLP specification retries, plus 408
 
 
 class Sender(Protocol):
@@ -62,8 +62,8 @@ async def _hosts(receiver: Receiver) -> list[str]:
     address = receiver.address
     if receiver.own:
         return [address.host]
-    found = await trio.socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    hosts = [str(info[4][0]) for info in found]
+    address_infos = await trio.socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    hosts = [str(info[4][0]) for info in address_infos]
     for host in hosts:
         if is_metadata(host) or is_in(host, receiver.closed) or reaches_this_host(host):
             raise OSError(
@@ -120,9 +120,9 @@ class _Datagrams:
         target: object = address.path
         if address.scheme == "udp":
             host, *_ = await _hosts(self._receiver)
-            found = await trio.socket.getaddrinfo(host, address.port, type=socket.SOCK_DGRAM)
-            family = found[0][0]
-            target = found[0][4]
+            address_infos = await trio.socket.getaddrinfo(host, address.port, type=socket.SOCK_DGRAM)
+            family = address_infos[0][0]
+            target = address_infos[0][4]
         channel = trio.socket.socket(family, socket.SOCK_DGRAM)
         try:
             await channel.connect(target)
@@ -175,29 +175,29 @@ class _Stream:
         stream = await _first_that_works(self._receiver, partial(trio.open_tcp_stream, port=address.port))
         if address.scheme != "tcp+tls":
             return stream
-        secured = trio.SSLStream(stream, _tls(self._receiver.options), server_hostname=address.host)
+        tls_stream = trio.SSLStream(stream, _tls(self._receiver.options), server_hostname=address.host)
         try:
-            await secured.do_handshake()
+            await tls_stream.do_handshake()
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             await trio.aclose_forcefully(stream)
             raise OSError(f"no TLS with {address}: {error.__cause__ or error}") from error
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
-        return secured
+        return tls_stream
 
 
 class _SyslogStream(_Stream):
     async def send(self, lines: Sequence[LogLine]) -> None:
-        await self._look_for_end()
+        await self._drop_if_closed()
         await self._write(b"".join(log_encoders.octet_counted(_syslog(self._receiver, line)) for line in lines))
 
-    async def _look_for_end(self) -> None:
+    async def _drop_if_closed(self) -> None:
         """Drops a connection that the receiver has closed, since syslog would lose further lines silently."""
         if self._stream is None:
             return
         ended = False
-        with trio.move_on_after(0.001):  # there is nothing, as a rule
+        with trio.move_on_after(0.001):  # normally there is nothing to read
             try:
                 ended = not await self._stream.receive_some(1)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -264,7 +264,7 @@ class _Otlp:
             connection.close()
         if response.status >= 300:
             cause = f"{address} answered {response.status} {response.reason}: {text[:200].decode(errors='replace')}"
-            raise OSError(cause) if response.status in _RETRIED else Rejected(cause)
+            raise OSError(cause) if response.status in _RETRIED_STATUSES else Rejected(cause)
 
 
 class Rejected(Exception):

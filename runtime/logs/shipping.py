@@ -45,7 +45,7 @@ class Shipment:
 
     def __init__(self, receiver: Receiver) -> None:
         self.receiver = receiver
-        self.failures = 0  # attempts
+        self.failures = 0  # number of failed attempts
         self.error = ""  # why sending currently fails
         self.failing_since_s = 0.0  # by trio's clock; 0 while sending works
 
@@ -96,10 +96,10 @@ class LogShipping:
         """Stops shipping a log that is being removed, and records the loss."""
         if task_id in self._shipments:
             shipment, scope = self._shipments[task_id]
-            self._lose(task_id, shipment, "the log was removed before its last lines were sent")
+            self._record_loss(task_id, shipment, "the log was removed before its last lines were sent")
             scope.cancel()
 
-    def _lose(self, task_id: str, shipment: Shipment, reason: str) -> None:
+    def _record_loss(self, task_id: str, shipment: Shipment, reason: str) -> None:
         log.warning("log of task %s: %s", task_id, reason)
         self.losses.pop(service := shipment.receiver.service, None)
         self.losses[service] = Loss(shipment.receiver, reason, trio.current_time())
@@ -111,35 +111,35 @@ class LogShipping:
         try:
             with scope:
                 await self._ship(task_id, folder, shipment, sender)
-        except* Exception as group:  # one task's log must never end the others'
+        except* Exception as group:  # a failure in one task's log must not stop the other logs
             log.error("log of task %s is not sent any more: %s", task_id, group.exceptions[0])
-            self._lose(task_id, shipment, "sending has stopped on an error")
+            self._record_loss(task_id, shipment, "sending has stopped on an error")
         finally:
             self._shipments.pop(task_id, None)
             with trio.CancelScope(shield=True):
                 await sender.close()
 
     async def _ship(self, task_id: str, folder: Path, shipment: Shipment, sender: Sender) -> None:
-        place = SendPosition(folder)
+        progress = SendPosition(folder)
         while True:
-            changed = self._change_of(task_id)  # before reading: no change goes unseen
-            lines, after = await trio.to_thread.run_sync(
-                log_reader.read_batch, folder, place.position, limiter=self._readers
+            changed = self._change_of(task_id)  # get the event before reading, so that no change is missed
+            lines, next_position = await trio.to_thread.run_sync(
+                log_reader.read_batch, folder, progress.position, limiter=self._readers
             )
-            if after == place.position:
+            if next_position == progress.position:
                 if changed is None:
                     log_receiver.forget(folder)
                     return
                 await changed.wait()
                 await trio.sleep(GATHER_S)
                 continue
-            if log_reader.is_gap(folder, place.position, after, bool(lines)):
-                self._lose(task_id, shipment, "lines were rotated away before they were sent")
-            for first in range(0, len(lines), LINES_MAX):
-                await self._bring(task_id, lines[first : first + LINES_MAX], shipment, sender)
-            place.move(after)
+            if log_reader.is_gap(folder, progress.position, next_position, bool(lines)):
+                self._record_loss(task_id, shipment, "lines were rotated away before they were sent")
+            for start in range(0, len(lines), LINES_MAX):
+                await self._deliver(task_id, lines[start : start + LINES_MAX], shipment, sender)
+            progress.move(next_position)
 
-    async def _bring(self, task_id: str, lines: Sequence[LogLine], shipment: Shipment, sender: Sender) -> None:
+    async def _deliver(self, task_id: str, lines: Sequence[LogLine], shipment: Shipment, sender: Sender) -> None:
         """Sends the lines, retrying with backoff until they are delivered or rejected."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         reported = False
@@ -147,9 +147,9 @@ class LogShipping:
             try:
                 with trio.fail_after(SEND_S_MAX):
                     await sender.send(lines)
-            except Rejected as rejected:
-                log.error("log of task %s: %s", task_id, rejected)
-                self._lose(task_id, shipment, "the receiver has rejected lines")
+            except Rejected as rejection:
+                log.error("log of task %s: %s", task_id, rejection)
+                self._record_loss(task_id, shipment, "the receiver has rejected lines")
                 break
             except (OSError, trio.TooSlowError) as error:
                 await sender.close()

@@ -12,7 +12,7 @@ from runtime.logs import files as log_files
 FILES_OPEN_MAX = 4  # the newest ones; older files are read by name
 TRIES_MAX = 100  # attempts to open the current file before it is rotated
 
-Opened = tuple[BinaryIO, bool]  # and whether it is compressed
+Opened = tuple[BinaryIO, bool]  # an open file, and whether it is compressed
 
 
 def open_by_name(folder: Path, number: int) -> Opened:
@@ -28,43 +28,43 @@ class Snapshot:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._held: dict[int, Opened] = {}
-        weakref.finalize(self, _close, self._held)
+        self._open_files: dict[int, Opened] = {}
+        weakref.finalize(self, _close, self._open_files)
         self.numbers: list[int] = []
         self.size_bytes = 0
         for _ in range(TRIES_MAX):
-            if self._take():
+            if self._try_capture():
                 return
 
-    def _take(self) -> bool:
-        _close(self._held)
+    def _try_capture(self) -> bool:
+        _close(self._open_files)
         self.numbers = log_files.numbers(self._folder)
         for number in reversed(self.numbers[-FILES_OPEN_MAX:]):
             try:
-                self._held[number] = open_by_name(self._folder, number)
+                self._open_files[number] = open_by_name(self._folder, number)
             except FileNotFoundError:
                 return False
         if not self.numbers:
             return True
-        newest, compressed = self._held[self.numbers[-1]]
+        newest, compressed = self._open_files[self.numbers[-1]]
         self.size_bytes = os.fstat(newest.fileno()).st_size
         return not compressed
 
     def open(self, number: int) -> Opened:
         """Opens a file, which the caller must close. Raises FileNotFoundError."""
-        if number not in self._held:
+        if number not in self._open_files:
             return open_by_name(self._folder, number)
-        file, compressed = self._held[number]
+        file, compressed = self._open_files[number]
         return os.fdopen(os.dup(file.fileno()), "rb"), compressed
 
     def release_before(self, number: int) -> None:
         """Closes older files, so that a follower does not keep deleted ones on the disk."""
-        older = [file_number for file_number in self._held if file_number < number]
+        older = [file_number for file_number in self._open_files if file_number < number]
         for file_number in older:
-            self._held.pop(file_number)[0].close()
+            self._open_files.pop(file_number)[0].close()
         self.numbers = [file_number for file_number in self.numbers if file_number >= number]
 
 
-def _close(held: dict[int, Opened]) -> None:
-    while held:
-        held.popitem()[1][0].close()
+def _close(open_files: dict[int, Opened]) -> None:
+    while open_files:
+        open_files.popitem()[1][0].close()

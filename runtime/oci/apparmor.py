@@ -1,7 +1,7 @@
 """Defines and loads the default AppArmor profile for containers.
 
-It bounds what a container's root can still do to the host with the capabilities that the container was given.
-Language: apparmor.d(5).
+The profile limits what a container's root can do to the host with the container's capabilities. Its syntax is
+described in apparmor.d(5).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ profile {PROFILE} flags=(attach_disconnected, mediate_deleted) {{
 PARSER = "apparmor_parser"
 FOLDERS = "/usr/sbin:/sbin:/usr/bin:/bin"
 LOAD_S_MAX = 20.0
-LOADED = Path("/sys/kernel/security/apparmor/profiles")  # a line each: "NAME (MODE)"
+LOADED = Path("/sys/kernel/security/apparmor/profiles")  # one line per profile: "NAME (MODE)"
 
 
 def load() -> str:
@@ -58,8 +58,10 @@ def load() -> str:
     else:
         try:
             command = [parser, "--replace", "--skip-cache"]
-            done = subprocess.run(command, input=TEXT, capture_output=True, text=True, timeout=LOAD_S_MAX, check=False)
-            problem = done.stderr.strip() if done.returncode else ""
+            result = subprocess.run(
+                command, input=TEXT, capture_output=True, text=True, timeout=LOAD_S_MAX, check=False
+            )
+            problem = result.stderr.strip() if result.returncode else ""
         except (OSError, subprocess.SubprocessError) as error:
             problem = str(error)
     if not problem or _is_loaded():
@@ -77,9 +79,9 @@ def _is_loaded() -> bool:
 
 def confines(process_id: int) -> bool:
     """Returns whether a process runs under the profile."""
-    for place in ("apparmor/current", "current"):
+    for name in ("apparmor/current", "current"):
         try:
-            return Path(f"/proc/{process_id}/attr/{place}").read_text().startswith((f"{PROFILE} (", f"{PROFILE}//&"))
+            return Path(f"/proc/{process_id}/attr/{name}").read_text().startswith((f"{PROFILE} (", f"{PROFILE}//&"))
         except OSError:
             continue
     return False

@@ -34,21 +34,21 @@ class HostFacts:
     architecture: str  # "amd64" or "arm64"
     cgroup: CgroupHost
     cgroup_parent: str
-    capabilities: tuple[str, ...] = capabilities.ALL  # that the kernel lets the daemon give
+    capabilities: tuple[str, ...] = capabilities.ALL  # those that the daemon is able to grant
     seccomp: bool = True
     apparmor: bool = False
     apparmor_default: str = ""  # the profile for confined containers that name none
     recursive_read_only: bool = False  # whether submounts can be made read-only too
     init_path: Path | None = None
     oom_score_adj_min: int = 0
-    ulimits_max: Mapping[str, int] = field(default_factory=dict)  # "nofile" -> the hard limit that it can give
+    ulimits_max: Mapping[str, int] = field(default_factory=dict)  # highest hard limit by name, such as "nofile"
 
 
 def build(request: ContainerRequest, image: ImageConfig, user: ProcessUser, host: HostFacts) -> dict[str, Any]:
     """Returns the complete specification. Raises InvalidRequest if the request cannot be met."""
     spec = request.spec
     hostname = request.hostname or request.id[:12]
-    kept = capabilities.effective(["ALL"] if spec.privileged else spec.cap_add, spec.cap_drop, host.capabilities)
+    granted = capabilities.effective(["ALL"] if spec.privileged else spec.cap_add, spec.cap_drop, host.capabilities)
     annotations = container_settings.own_annotations(spec)
     if request.shim_group:
         annotations[SHIM_GROUP_ANNOTATION] = request.shim_group
@@ -74,11 +74,11 @@ def build(request: ContainerRequest, image: ImageConfig, user: ProcessUser, host
         linux["resources"]["devices"] = oci_mounts.ALL_DEVICES
     if propagation := oci_mounts.root_propagation(request.mounts):
         linux["rootfsPropagation"] = propagation
-    if (profile := _seccomp(spec, host, kept)) is not None:
+    if (profile := _seccomp(spec, host, granted)) is not None:
         linux["seccomp"] = profile
     return {
         "ociVersion": "1.0.2",
-        "process": _process(request, image, user, kept, hostname, host),
+        "process": _process(request, image, user, granted, hostname, host),
         "root": {"path": "rootfs", "readonly": spec.read_only},
         "hostname": hostname,
         "mounts": _mounts(request, host, init),
@@ -90,24 +90,24 @@ def build(request: ContainerRequest, image: ImageConfig, user: ProcessUser, host
 def _mounts(request: ContainerRequest, host: HostFacts, init: Path | None) -> list[dict[str, Any]]:
     spec = request.spec
     files = tuple(replace(file, read_only=True) for file in request.files) if spec.read_only else request.files
-    own = oci_mounts.task_mounts(request.mounts, files, init, host.recursive_read_only)
+    task_mounts = oci_mounts.task_mounts(request.mounts, files, init, host.recursive_read_only)
     base = oci_mounts.base_mounts(
         host.cgroup.version, spec.shm_size_bytes, privileged=spec.privileged, host_ipc=spec.host_ipc
     )
-    if any(mount["destination"] == oci_mounts.SHM for mount in own):
+    if any(mount["destination"] == oci_mounts.SHM for mount in task_mounts):
         base = [mount for mount in base if mount["destination"] != oci_mounts.SHM]
-    return base + own
+    return base + task_mounts
 
 
-def _seccomp(spec: objects_pb2.ContainerSpec, host: HostFacts, kept: Iterable[str]) -> dict[str, Any] | None:
+def _seccomp(spec: objects_pb2.ContainerSpec, host: HostFacts, granted: Iterable[str]) -> dict[str, Any] | None:
     """Returns the seccomp filter, or None if unconfined. Raises InvalidRequest."""
     if spec.seccomp_profile == UNCONFINED or (spec.privileged and not spec.seccomp_profile):
         return None
     if not spec.seccomp_profile:
-        return seccomp.default_profile(host.architecture, tuple(kept)) if host.seccomp else None
+        return seccomp.default_profile(host.architecture, tuple(granted)) if host.seccomp else None
     if not host.seccomp:
         raise InvalidRequest("security_opt seccomp: this host's kernel cannot filter system calls")
-    return seccomp_profile.from_docker(spec.seccomp_profile, host.architecture, frozenset(kept))
+    return seccomp_profile.from_docker(spec.seccomp_profile, host.architecture, frozenset(granted))
 
 
 def arguments(spec: objects_pb2.ContainerSpec, image: ImageConfig) -> list[str]:
@@ -131,18 +131,18 @@ def arguments(spec: objects_pb2.ContainerSpec, image: ImageConfig) -> list[str]:
 def environment(
     image: ImageConfig,
     extra: Mapping[str, str],
-    own: Mapping[str, str],
+    overrides: Mapping[str, str],
     *,
     home: str,
     hostname: str,
     tty: bool,
 ) -> list[str]:
-    """Returns "NAME=value" entries from the defaults, the image, `extra` and `own`. Later sources win."""
+    """Returns "NAME=value" entries from the defaults, the image, `extra` and `overrides`. Later sources win."""
     merged = {"PATH": DEFAULT_PATH, "HOSTNAME": hostname}
     if tty:
         merged["TERM"] = "xterm"
     merged |= dict(_pair(line) for line in image.environment)
-    merged |= dict(extra) | dict(own)
+    merged |= dict(extra) | dict(overrides)
     merged.setdefault("HOME", home)
     for name in merged:
         if not name or "=" in name or "\0" in name + merged[name]:
@@ -156,19 +156,19 @@ def stop_signal(spec: objects_pb2.ContainerSpec, image: ImageConfig) -> int:
 
 
 def resources(
-    wanted: objects_pb2.Resources, host: CgroupHost, shares: objects_pb2.KernelShares | None = None
+    requested: objects_pb2.Resources, host: CgroupHost, shares: objects_pb2.KernelShares | None = None
 ) -> dict[str, Any]:
     """Builds `linux.resources`. Raises InvalidRequest if limits conflict or are too small."""
     shares = shares or objects_pb2.KernelShares()
     result: dict[str, Any] = {"devices": oci_mounts.device_rules()}
-    if memory := kernel_shares.memory(wanted, shares, host):
+    if memory := kernel_shares.memory(requested, shares, host):
         result["memory"] = memory
-    if cpu := kernel_shares.cpu(wanted, shares, host):
+    if cpu := kernel_shares.cpu(requested, shares, host):
         result["cpu"] = cpu
-    if unified := kernel_shares.unified(wanted, shares, host):
+    if unified := kernel_shares.unified(requested, shares, host):
         result["unified"] = unified
-    if wanted.pids_limit >= 0:
-        result["pids"] = {"limit": wanted.pids_limit or PIDS_DEFAULT}
+    if requested.pids_limit >= 0:
+        result["pids"] = {"limit": requested.pids_limit or PIDS_DEFAULT}
     return result
 
 
@@ -192,7 +192,7 @@ def _process(
     request: ContainerRequest,
     image: ImageConfig,
     user: ProcessUser,
-    kept: Iterable[str],
+    granted: Iterable[str],
     hostname: str,
     host: HostFacts,
 ) -> dict[str, Any]:
@@ -200,8 +200,8 @@ def _process(
     arguments_ = arguments(spec, image)
     if spec.init:
         # Unless tini is PID 1, it adopts orphans only as a subreaper (-s).
-        first = not spec.host_processes and (request.joined is None or "pid" not in request.joined.kinds)
-        arguments_ = [oci_mounts.INIT_TARGET, *([] if first else ["-s"]), "--", *arguments_]
+        is_pid_1 = not spec.host_processes and (request.joined is None or "pid" not in request.joined.kinds)
+        arguments_ = [oci_mounts.INIT_TARGET, *([] if is_pid_1 else ["-s"]), "--", *arguments_]
     process: dict[str, Any] = {
         "terminal": spec.tty,
         "user": user_entry(user),
@@ -210,7 +210,7 @@ def _process(
             image, request.environment, spec.environment, home=user.home, hostname=hostname, tty=spec.tty
         ),
         "cwd": working_dir(spec.working_dir or image.working_dir),
-        "capabilities": capability_sets(kept, user.uid),
+        "capabilities": capability_sets(granted, user.uid),
         "noNewPrivileges": spec.no_new_privileges,
         "oomScoreAdj": container_settings.oom_score(spec, host.oom_score_adj_min),
         "rlimits": container_settings.limits(spec, host.ulimits_max),
@@ -224,11 +224,11 @@ def _process(
 
 def _apparmor(request: ContainerRequest, host: HostFacts) -> str:
     """Returns the AppArmor profile's name, or "" for none. Raises InvalidRequest."""
-    wanted = request.spec.apparmor_profile
-    if wanted and wanted != UNCONFINED and not host.apparmor:
-        raise InvalidRequest(f"security_opt apparmor:{wanted}: this host has no AppArmor")
-    if wanted:
-        return wanted if host.apparmor else ""
+    profile = request.spec.apparmor_profile
+    if profile and profile != UNCONFINED and not host.apparmor:
+        raise InvalidRequest(f"security_opt apparmor:{profile}: this host has no AppArmor")
+    if profile:
+        return profile if host.apparmor else ""
     return host.apparmor_default if request.confined and not request.spec.privileged else ""
 
 
@@ -236,9 +236,9 @@ def user_entry(user: ProcessUser) -> dict[str, Any]:
     return {"uid": user.uid, "gid": user.gid, "additionalGids": list(user.additional_gids)}
 
 
-def capability_sets(kept: Iterable[str], uid: int) -> dict[str, list[str]]:
+def capability_sets(granted: Iterable[str], uid: int) -> dict[str, list[str]]:
     """Grants root the capabilities. Other users can gain them only through setuid or file capabilities."""
-    names = list(kept)
+    names = list(granted)
     if uid == 0:
         return {"bounding": names, "effective": names, "permitted": names}
     return {"bounding": names, "effective": [], "permitted": []}

@@ -23,22 +23,22 @@ DEFAULT = _capability_names(
 def effective(add: Iterable[str], drop: Iterable[str], supported: Iterable[str] = ALL) -> tuple[str, ...]:
     """Returns the resulting capabilities in the kernel's order. Raises InvalidRequest for an unknown name.
 
-    As in Docker: drop ALL starts from none and adds what `add` names; add ALL starts from all and takes
-    away what `drop` names; a name in both without ALL is kept. `supported`: those of this kernel.
+    As in Docker, dropping ALL starts from none and adds those in `add`, and adding ALL starts from all and removes
+    those in `drop`. Without ALL, a name that is in both is kept. `supported` lists the capabilities of this kernel.
     """
     added = {normalise(name) for name in add}
     dropped = {normalise(name) for name in drop}
     if "ALL" in added:
-        wanted = set(ALL) - dropped if "ALL" not in dropped else set(ALL)
+        requested = set(ALL) - dropped if "ALL" not in dropped else set(ALL)
     elif "ALL" in dropped:
-        wanted = set(added)
+        requested = set(added)
     else:
-        wanted = (set(DEFAULT) - dropped) | added
-    possible = set(supported)
-    missing = sorted((added & set(ALL)) - possible)
+        requested = (set(DEFAULT) - dropped) | added
+    available = set(supported)
+    missing = sorted((added & set(ALL)) - available)
     if missing:
         raise InvalidRequest(f"cap_add {missing[0]}: this host's kernel does not have or allow it")
-    return tuple(name for name in ALL if name in wanted and name in possible)
+    return tuple(name for name in ALL if name in requested and name in available)
 
 
 def normalise(name: str) -> str:
@@ -46,10 +46,10 @@ def normalise(name: str) -> str:
     upper = name.strip().upper()
     if upper in ("ALL", "CAP_ALL"):
         return "ALL"
-    full = upper if upper.startswith("CAP_") else f"CAP_{upper}"
-    if full not in ALL:
+    full_name = upper if upper.startswith("CAP_") else f"CAP_{upper}"
+    if full_name not in ALL:
         raise InvalidRequest(f"capability {name!r} is unknown; names are those of capabilities(7) or ALL")
-    return full
+    return full_name
 
 
 def from_mask(mask: int) -> tuple[str, ...]:

@@ -16,7 +16,20 @@ from runtime.model import Device
 CONFIGURATION_KEY = "resources.allowed_devices"
 DEVICES_MAX = 256  # per container
 HOST_DEVICES_MAX = 8192  # per privileged container
-_OWN = {"pts", "shm", "mqueue", "fd", "console", "ptmx", "null", "zero", "full", "random", "urandom", "tty"}
+_STANDARD_DEVICES = {
+    "pts",
+    "shm",
+    "mqueue",
+    "fd",
+    "console",
+    "ptmx",
+    "null",
+    "zero",
+    "full",
+    "random",
+    "urandom",
+    "tty",
+}
 
 
 def resolve(mappings: Iterable[objects_pb2.DeviceMapping], allowed: Sequence[Path]) -> tuple[Device, ...]:
@@ -24,7 +37,7 @@ def resolve(mappings: Iterable[objects_pb2.DeviceMapping], allowed: Sequence[Pat
 
     Blocks. Raises InvalidRequest if a source is not a device or is outside the `allowed` devices and folders.
     """
-    found: dict[str, Device] = {}
+    devices: dict[str, Device] = {}
     for mapping in mappings:
         permissions = mapping.permissions or "rwm"
         if problem := device_problem(mapping.source, mapping.target, permissions):
@@ -35,36 +48,36 @@ def resolve(mappings: Iterable[objects_pb2.DeviceMapping], allowed: Sequence[Pat
             _check_allowed(mapping.source, path, allowed)
             device = _device(path, target, permissions)
             if device is not None:
-                found[target] = device
+                devices[target] = device
             elif path == resolved:
                 raise InvalidRequest(f"device {mapping.source}: there is no such device on this host")
-        if len(found) > DEVICES_MAX:
+        if len(devices) > DEVICES_MAX:
             raise InvalidRequest(f"device {mapping.source}: more than {DEVICES_MAX} devices for one task")
-    return tuple(found.values())
+    return tuple(devices.values())
 
 
 def of_host() -> tuple[Device, ...]:
     """Returns the devices in /dev for a privileged container, except those that every container has. Blocks."""
-    found = []
+    devices = []
     for folder, folders, names in os.walk("/dev"):
         if folder == "/dev":
-            folders[:] = [name for name in folders if name not in _OWN]
-            names = [name for name in names if name not in _OWN]
+            folders[:] = [name for name in folders if name not in _STANDARD_DEVICES]
+            names = [name for name in names if name not in _STANDARD_DEVICES]
         for name in sorted(names):
             path = Path(folder) / name
             device = None if path.is_symlink() else _device(path, str(path), "rwm")
             if device is not None:
-                found.append(device)
-    return tuple(found[:HOST_DEVICES_MAX])
+                devices.append(device)
+    return tuple(devices[:HOST_DEVICES_MAX])
 
 
 def _check_allowed(source: str, resolved: Path, allowed: Sequence[Path]) -> None:
     prefixes = [Path(os.path.realpath(prefix)) for prefix in allowed]
     if any(resolved == prefix or prefix in resolved.parents for prefix in prefixes):
         return
-    shown = ", ".join(str(prefix) for prefix in allowed) or "nothing"
+    listing = ", ".join(str(prefix) for prefix in allowed) or "nothing"
     raise InvalidRequest(
-        f"device {source}: this host allows {shown}; to allow it: `fairway allow device {shlex.quote(source)}`, or "
+        f"device {source}: this host allows {listing}; to allow it: `fairway allow device {shlex.quote(source)}`, or "
         f"{CONFIGURATION_KEY} in the host's fairwayd.toml"
     )
 
@@ -74,9 +87,9 @@ def _nodes(mapping: objects_pb2.DeviceMapping, resolved: Path) -> list[tuple[Pat
     if not resolved.is_dir():
         return [(resolved, mapping.target)]
     target = mapping.target.rstrip("/")
-    below = [Path(folder) / name for folder, _, names in os.walk(resolved) for name in sorted(names)]
+    paths = [Path(folder) / name for folder, _, names in os.walk(resolved) for name in sorted(names)]
     return [
-        (path, f"{target}/{path.relative_to(resolved)}") for path in below[: DEVICES_MAX + 1] if not path.is_symlink()
+        (path, f"{target}/{path.relative_to(resolved)}") for path in paths[: DEVICES_MAX + 1] if not path.is_symlink()
     ]
 
 

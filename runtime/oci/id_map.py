@@ -22,9 +22,11 @@ class IdMap:
         return cls(tuple((row[0], row[1], row[2]) for row in rows if len(row) == 3))
 
     def inside(self, number: int) -> int:
-        found = (inside + number - outside for inside, outside, count in self.rows if 0 <= number - outside < count)
-        return next(found, NOBODY)
+        """Translates a host ID to the namespace's. Returns NOBODY if it is unmapped."""
+        matches = (inside + number - outside for inside, outside, count in self.rows if 0 <= number - outside < count)
+        return next(matches, NOBODY)
 
     def outside(self, number: int) -> int:
-        found = (outside + number - inside for inside, outside, count in self.rows if 0 <= number - inside < count)
-        return next(found, NOBODY)
+        """Translates an ID in the namespace to the host's. Returns NOBODY if it is unmapped."""
+        matches = (outside + number - inside for inside, outside, count in self.rows if 0 <= number - inside < count)
+        return next(matches, NOBODY)

@@ -30,7 +30,7 @@ PROCESSES = "pid"
 IPC = "ipc"
 USERS = "user"
 ALL = (NETWORK, PROCESSES, IPC)
-SHM = "/dev/shm"  # noqa: S108 the container's
+SHM = "/dev/shm"  # noqa: S108 a path in the container
 _FILES = {NETWORK: "net"}
 _SHM_OPTIONS = ["bind", "private", "rw", "nosuid", "noexec", "nodev"]
 
@@ -41,7 +41,7 @@ async def hold_namespaces(
 ) -> AsyncIterator[Joined]:
     """Holds the namespaces open while the new container joins them.
 
-    `folder` is that of user_namespaces.Staging, which removes leftovers after a crash. Raises CannotStart, or NotFound
+    `folder` belongs to user_namespaces.Staging, which removes leftovers after a crash. Raises CannotStart, or NotFound
     from `init_pid` if the other container is not running.
     """
     if request.joined is None:
@@ -80,7 +80,7 @@ class Joined:
         self._kinds = kinds
         self._folder = folder
         self._descriptors: dict[str, int] = {}
-        self._shm = False
+        self._shm_mounted = False
 
     async def hold(self, container_id: str, init_pid: Callable[[str], Awaitable[int]]) -> None:
         """Opens the namespaces. Raises CannotStart, or NotFound if the container is not running."""
@@ -90,7 +90,7 @@ class Joined:
             if await init_pid(container_id) != process_id:  # guards against PID reuse
                 raise CannotStart("the container whose namespaces it is to share has ended")
             if IPC in self._kinds:
-                await trio.to_thread.run_sync(self._take_shm)
+                await trio.to_thread.run_sync(self._mount_shm)
         except OSError as error:
             raise CannotStart(f"namespaces of container {container_id} cannot be shared: {error}") from error
 
@@ -104,14 +104,14 @@ class Joined:
         linux["namespaces"] = [*others, *shared]
         if NETWORK in self._kinds:
             linux["sysctl"] = {}
-        if self._shm:
+        if self._shm_mounted:
             mount = {"destination": SHM, "type": "bind", "source": str(self._folder), "options": list(_SHM_OPTIONS)}
             oci["mounts"] = [mount if entry["destination"] == SHM else entry for entry in oci["mounts"]]
         return oci
 
     def checked(self, request: ContainerRequest) -> ContainerRequest:
         """Adds the shared /dev/shm to the request, so that mount_checks.py verifies it too."""
-        if not self._shm or self._folder is None:
+        if not self._shm_mounted or self._folder is None:
             return request
         info = self._folder.stat()
         shm = BindMount(self._folder, SHM, identity=(info.st_dev, info.st_ino))
@@ -127,42 +127,42 @@ class Joined:
             os.close(self._descriptors.popitem()[1])
         try:
             if self._folder is not None and self._folder.is_dir():
-                if self._shm:
+                if self._shm_mounted:
                     trees.unmount(self._folder)
                 self._folder.rmdir()
                 self._folder.parent.rmdir()
-        except OSError as error:  # the container is made all the same
+        except OSError as error:  # this must not fail the container's creation
             log.warning("%s is left: %s", self._folder, error)
 
     def _open(self, process_id: int) -> None:
-        needed = list(self._kinds)
+        kinds = list(self._kinds)
         if IPC in self._kinds:
-            needed.append("mnt")
-        for kind in needed:
+            kinds.append("mnt")
+        for kind in kinds:
             path = f"/proc/{process_id}/ns/{_FILES.get(kind, kind)}"
             self._descriptors[kind] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
     @usual_umask()
-    def _take_shm(self) -> None:
+    def _mount_shm(self) -> None:
         assert self._folder is not None
         self._folder.mkdir(parents=True, mode=0o711, exist_ok=True)
-        tree = _tree_within(self._descriptors.pop("mnt"), SHM)
+        tree = _clone_from_namespace(self._descriptors.pop("mnt"), SHM)
         try:
             trees.attach(tree, self._folder)
         finally:
             os.close(tree)
-        self._shm = True
+        self._shm_mounted = True
 
 
-def _tree_within(mount_namespace: int, path: str) -> int:
+def _clone_from_namespace(mount_namespace: int, path: str) -> int:
     """Clones a mount from another namespace in a throwaway thread, and closes `mount_namespace`."""
-    found: list[int] = []
+    results: list[int] = []
     errors: list[OSError] = []
 
     def run() -> None:
         try:
             trees.enter_mount_namespace(mount_namespace)
-            found.append(trees.clone(Path(path), recursive=False))
+            results.append(trees.clone(Path(path), recursive=False))
         except OSError as error:
             errors.append(error)
         finally:
@@ -173,4 +173,4 @@ def _tree_within(mount_namespace: int, path: str) -> int:
     thread.join()
     if errors:
         raise errors[0]
-    return found[0]
+    return results[0]

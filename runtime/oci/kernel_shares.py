@@ -15,20 +15,20 @@ from runtime.errors import InvalidRequest
 CPU_PERIOD_US = 100_000
 CPU_QUOTA_US_MIN = 1_000
 SHARES_PER_CORE = 1024
-SHARES_DEFAULT = 1024  # the kernel's, with cgroup v1
-WEIGHT_DEFAULT = 100  # the same with cgroup v2
+SHARES_DEFAULT = 1024  # the kernel's default with cgroup v1
+WEIGHT_DEFAULT = 100  # the kernel's default with cgroup v2
 WEIGHT_MAX = 10_000
-MEMORY_BYTES_MIN = 6 * 1024 * 1024  # runc itself does not start in less
+MEMORY_BYTES_MIN = 6 * 1024 * 1024  # runc itself cannot start with less
 
 
-def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int | str]:
+def cpu(resources: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int | str]:
     """Builds the `cpu` section. Raises InvalidRequest if the host lacks the cores."""
-    found: dict[str, int | str] = {}
-    if wanted.cpu_limit_millis > 0:
+    section: dict[str, int | str] = {}
+    if resources.cpu_limit_millis > 0:
         period_us = shares.cpu_period_us or CPU_PERIOD_US
-        found |= {"period": period_us, "quota": max(CPU_QUOTA_US_MIN, wanted.cpu_limit_millis * period_us // 1000)}
-    if (count := _cpu_shares(wanted, shares)) != SHARES_DEFAULT:
-        found["shares"] = count
+        section |= {"period": period_us, "quota": max(CPU_QUOTA_US_MIN, resources.cpu_limit_millis * period_us // 1000)}
+    if (share_count := _cpu_shares(resources, shares)) != SHARES_DEFAULT:
+        section["shares"] = share_count
     if shares.cpus:
         if problem := cores_problem(shares.cpus):
             raise InvalidRequest(f"cpuset: {problem}")
@@ -36,46 +36,46 @@ def cpu(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: C
             raise InvalidRequest(f"cpuset {shares.cpus}: this host has no control groups for cores")
         if missing := sorted(cores_of(shares.cpus) - cores_of(host.cores)) if host.cores else []:
             raise InvalidRequest(f"cpuset {shares.cpus}: this host has no core {missing[0]}; it has {host.cores}")
-        found["cpus"] = shares.cpus
-    return found
+        section["cpus"] = shares.cpus
+    return section
 
 
-def unified(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, str]:
+def unified(resources: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, str]:
     """Builds the `unified` section, which sets cgroup v2 files directly.
 
     The weight is set here because crun and runc before 1.3.2 turn the default of 1,024 shares into a weight of 39,
     while a container without shares has 100.
     """
-    count = _cpu_shares(wanted, shares)
-    if host.version != "v2" or count == SHARES_DEFAULT:
+    share_count = _cpu_shares(resources, shares)
+    if host.version != "v2" or share_count == SHARES_DEFAULT:
         return {}
-    return {"cpu.weight": str(min(math.ceil(count * WEIGHT_DEFAULT / SHARES_DEFAULT), WEIGHT_MAX))}
+    return {"cpu.weight": str(min(math.ceil(share_count * WEIGHT_DEFAULT / SHARES_DEFAULT), WEIGHT_MAX))}
 
 
-def _cpu_shares(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares) -> int:
+def _cpu_shares(resources: objects_pb2.Resources, shares: objects_pb2.KernelShares) -> int:
     """Returns `cpu_shares` if set, or else the default plus the reservation.
 
     Adding them means that a reservation never gives less CPU, tasks without one do not starve, and `cpu_shares` stays
     relative to 1,024 as in Docker.
     """
-    reserved = max(wanted.cpu_reserved_millis, 0) * SHARES_PER_CORE // 1000
+    reserved = max(resources.cpu_reserved_millis, 0) * SHARES_PER_CORE // 1000
     return min(max(shares.cpu_shares or SHARES_DEFAULT + reserved, CPU_SHARES_MIN), CPU_SHARES_MAX)
 
 
-def memory(wanted: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int]:
+def memory(resources: objects_pb2.Resources, shares: objects_pb2.KernelShares, host: CgroupHost) -> dict[str, int]:
     """Builds the `memory` section. Raises InvalidRequest if limits conflict or are too small."""
-    limit = wanted.memory_limit_bytes
-    reserved = wanted.memory_reserved_bytes
+    limit = resources.memory_limit_bytes
+    reserved = resources.memory_reserved_bytes
     if 0 < limit < MEMORY_BYTES_MIN:
         raise InvalidRequest(f"memory limit of {limit} bytes: at least {MEMORY_BYTES_MIN} are needed to start")
     if 0 < limit < reserved:
         raise InvalidRequest(f"memory: {reserved} bytes are reserved, above the limit of {limit}")
-    found: dict[str, int] = {}
+    section: dict[str, int] = {}
     if limit > 0:
-        found["limit"] = limit
+        section["limit"] = limit
         if host.swap_accounting:
             # This limits memory plus swap, so by default the container cannot swap.
-            found["swap"] = -1 if shares.swap_bytes < 0 else limit + shares.swap_bytes
+            section["swap"] = -1 if shares.swap_bytes < 0 else limit + shares.swap_bytes
     if reserved > 0:
-        found["reservation"] = reserved
-    return found
+        section["reservation"] = reserved
+    return section

@@ -20,13 +20,13 @@ _OCTAL = re.compile(rb"\\([0-7]{3})")
 
 def verify(process_id: int, mounts: Iterable[BindMount | TmpfsMount]) -> None:
     """Raises CannotStart if a mount does not match its `identity`. Blocks briefly."""
-    wanted = [mount for mount in mounts if isinstance(mount, BindMount) and mount.identity is not None]
-    if not wanted:
+    binds = [mount for mount in mounts if isinstance(mount, BindMount) and mount.identity is not None]
+    if not binds:
         return
     root = os.open(f"/proc/{process_id}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        for mount in wanted:
-            if _identity_in(root, mount.target) != mount.identity and not _is_covered(process_id, mount, wanted):
+        for mount in binds:
+            if _identity_in(root, mount.target) != mount.identity and not _is_covered(process_id, mount, binds):
                 raise CannotStart(
                     f"bind mount of {mount.source}: something else was put in its place while the container was made; "
                     "nothing of it was started"
@@ -47,7 +47,7 @@ def _identity_in(root: int, path: str) -> tuple[int, int] | None:
     return info.st_dev, info.st_ino
 
 
-def _is_covered(process_id: int, mount: BindMount, wanted: Sequence[BindMount]) -> bool:
+def _is_covered(process_id: int, mount: BindMount, binds: Sequence[BindMount]) -> bool:
     """Returns whether the right file is mounted but hidden by a later mount, as with /run/x and /var/run/x."""
     try:
         file = os.open(mount.source, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -56,15 +56,15 @@ def _is_covered(process_id: int, mount: BindMount, wanted: Sequence[BindMount]) 
     try:
         info = os.fstat(file)
         path = Path(f"/proc/self/fd/{file}").readlink()
-        details = Path(f"/proc/self/fdinfo/{file}").read_text().split()
+        fdinfo = Path(f"/proc/self/fdinfo/{file}").read_text().split()
     finally:
         os.close(file)
     if (info.st_dev, info.st_ino) != mount.identity:
         return False
-    device, top, mount_point = _mounts("self")[details[details.index("mnt_id:") + 1]]
-    source = device, top / path.relative_to(mount_point)
+    device, mount_root, mount_point = _mounts("self")[fdinfo[fdinfo.index("mnt_id:") + 1]]
+    source = device, mount_root / path.relative_to(mount_point)
     count = sum(entry[:2] == source for entry in _mounts(str(process_id)).values())
-    return count >= sum(other.identity == mount.identity for other in wanted)
+    return count >= sum(other.identity == mount.identity for other in binds)
 
 
 def _mounts(process: str) -> dict[str, tuple[str, Path, Path]]:

@@ -10,7 +10,7 @@ from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
 from runtime.errors import InvalidRequest
 from runtime.model import BindMount, TmpfsMount
 
-SHM = "/dev/shm"  # noqa: S108 the container's, or the host's
+SHM = "/dev/shm"  # noqa: S108 the same path in the container and on the host
 SHM_SIZE_BYTES = 64 * 1024 * 1024
 TMPFS_MODE = 0o1777
 INIT_TARGET = "/sbin/docker-init"
@@ -47,7 +47,7 @@ _DEVICES: tuple[tuple[int, int | None], ...] = (
 )
 
 
-ALL_DEVICES: list[dict[str, Any]] = [{"allow": True, "access": "rwm"}]  # of a privileged container
+ALL_DEVICES: list[dict[str, Any]] = [{"allow": True, "access": "rwm"}]  # the rule for a privileged container
 
 
 def device_rules() -> list[dict[str, Any]]:
@@ -138,8 +138,8 @@ def _cgroup_options(version: str) -> list[str]:
 
 def root_propagation(mounts: tuple[BindMount | TmpfsMount, ...]) -> str:
     """Returns the `linux.rootfsPropagation` that shared or slave mounts need, or "" for the default."""
-    found = {mount.propagation.removeprefix("r") for mount in mounts if isinstance(mount, BindMount)}
-    return next((f"r{kind}" for kind in ("shared", "slave") if kind in found), "")
+    propagations = {mount.propagation.removeprefix("r") for mount in mounts if isinstance(mount, BindMount)}
+    return next((f"r{kind}" for kind in ("shared", "slave") if kind in propagations), "")
 
 
 def _tmpfs(mount: TmpfsMount, target: str) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from runtime.oci import build as oci_spec
 
 
 def for_exec(
-    first: Mapping[str, Any],
+    main_process: Mapping[str, Any],
     command: Sequence[str],
     environment: Mapping[str, str],
     user: ProcessUser | None,
@@ -26,7 +26,7 @@ def for_exec(
     """
     if not command:
         raise InvalidRequest("no command was given")
-    process = dict(first)  # its values are replaced, never changed
+    process = dict(main_process)  # a shallow copy suffices, since values are replaced and never mutated
     process["args"] = list(command)
     process["terminal"] = tty
     process.pop("consoleSize", None)

@@ -26,7 +26,7 @@ def from_docker(text: str, architecture: str, capabilities: frozenset[str], kern
         raise InvalidRequest(f"security_opt seccomp: {problem}")
     profile = json.loads(text)
     version = _version(kernel or platform.release())
-    found: dict[str, Any] = {
+    section: dict[str, Any] = {
         "defaultAction": profile["defaultAction"],
         "architectures": _architectures(profile, architecture),
         "syscalls": [
@@ -35,16 +35,16 @@ def from_docker(text: str, architecture: str, capabilities: frozenset[str], kern
     }
     for key in ("defaultErrnoRet", "flags"):
         if key in profile:
-            found[key] = profile[key]
-    return found
+            section[key] = profile[key]
+    return section
 
 
 def _architectures(profile: dict[str, Any], architecture: str) -> list[str]:
-    own = ARCHITECTURES.get(architecture, [])
+    defaults = ARCHITECTURES.get(architecture, [])
     for entry in profile.get("archMap") or []:
-        if isinstance(entry, dict) and entry.get("architecture") in own[:1]:
+        if isinstance(entry, dict) and entry.get("architecture") in defaults[:1]:
             return [entry["architecture"], *(entry.get("subArchitectures") or [])]
-    return list(profile.get("architectures") or own)
+    return list(profile.get("architectures") or defaults)
 
 
 def _applies(rule: dict[str, Any], architecture: str, capabilities: frozenset[str], version: tuple[int, ...]) -> bool:
@@ -52,18 +52,18 @@ def _applies(rule: dict[str, Any], architecture: str, capabilities: frozenset[st
     excludes = rule.get("excludes") or {}
     if architecture in (excludes.get("arches") or []) or capabilities & set(excludes.get("caps") or []):
         return False
-    if (least := excludes.get("minKernel")) and version >= _version(least):
+    if (kernel_min := excludes.get("minKernel")) and version >= _version(kernel_min):
         return False
     if (arches := includes.get("arches")) and architecture not in arches:
         return False
-    if (least := includes.get("minKernel")) and version < _version(least):
+    if (kernel_min := includes.get("minKernel")) and version < _version(kernel_min):
         return False
     return set(includes.get("caps") or []) <= capabilities
 
 
 def _rule(rule: dict[str, Any]) -> dict[str, Any]:
-    kept = {key: rule[key] for key in _RULE_KEYS if rule.get(key) is not None}
-    return {"names": rule.get("names") or [rule["name"]], **kept}
+    fields = {key: rule[key] for key in _RULE_KEYS if rule.get(key) is not None}
+    return {"names": rule.get("names") or [rule["name"]], **fields}
 
 
 def _version(text: str) -> tuple[int, ...]:

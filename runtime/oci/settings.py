@@ -1,6 +1,6 @@
 """Converts a container's ulimits, sysctls and devices to OCI format. Does no I/O.
 
-The rules of proto/rules/container_rules.py are checked again here, whoever wrote the spec.
+The rules of proto/rules/container_rules.py are checked again here, regardless of who wrote the spec.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from runtime.model import Device
 
 NO_LIMIT = (1 << 64) - 1  # RLIM_INFINITY
 OPEN_FILES_DEFAULT = 1 << 20
-# As users expect: ping and low ports without privileges, in a network namespace of their own.
+# As users expect, a container with its own network namespace can ping and bind low ports without privileges.
 SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 2147483647"}
 
 
@@ -29,23 +29,23 @@ def sysctls(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
     return {**({} if spec.host_network else SYSCTLS), **spec.sysctls, **domain}
 
 
-def limits(spec: objects_pb2.ContainerSpec, most: Mapping[str, int] | None = None) -> list[dict[str, Any]]:
+def limits(spec: objects_pb2.ContainerSpec, host_limits: Mapping[str, int] | None = None) -> list[dict[str, Any]]:
     """Builds `process.rlimits`, capped at the host's limits. Raises InvalidRequest.
 
     The limit of open files is always set. Otherwise a container inherits containerd's, which is a billion on Debian 13,
     and programs that size tables by it or close every descriptor take gigabytes or hang.
     """
-    wanted = list(spec.ulimits)
-    if all(limit.name != "nofile" for limit in wanted):
-        wanted.append(objects_pb2.Ulimit(name="nofile", soft=OPEN_FILES_DEFAULT, hard=OPEN_FILES_DEFAULT))
-    found = []
-    for limit in wanted:
+    ulimits = list(spec.ulimits)
+    if all(limit.name != "nofile" for limit in ulimits):
+        ulimits.append(objects_pb2.Ulimit(name="nofile", soft=OPEN_FILES_DEFAULT, hard=OPEN_FILES_DEFAULT))
+    rlimits = []
+    for limit in ulimits:
         if problem := ulimit_problem(limit.name, limit.soft, limit.hard):
             raise InvalidRequest(f"ulimit {limit.name}: {problem}")
-        possible = (most or {}).get(limit.name, NO_LIMIT)
-        soft, hard = (min(NO_LIMIT if number == -1 else number, possible) for number in (limit.soft, limit.hard))
-        found.append({"type": f"RLIMIT_{limit.name.upper()}", "soft": soft, "hard": hard})
-    return found
+        host_limit = (host_limits or {}).get(limit.name, NO_LIMIT)
+        soft, hard = (min(NO_LIMIT if number == -1 else number, host_limit) for number in (limit.soft, limit.hard))
+        rlimits.append({"type": f"RLIMIT_{limit.name.upper()}", "soft": soft, "hard": hard})
+    return rlimits
 
 
 def own_annotations(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
@@ -56,7 +56,7 @@ def own_annotations(spec: objects_pb2.ContainerSpec) -> dict[str, str]:
     return dict(spec.annotations)
 
 
-def oom_score(spec: objects_pb2.ContainerSpec, least: int) -> int:
+def oom_score(spec: objects_pb2.ContainerSpec, score_min: int) -> int:
     """Returns `process.oomScoreAdj`, no lower than the host allows. Raises InvalidRequest.
 
     It is always set. Otherwise the container inherits containerd's, which is -999 on Debian, and the OOM killer takes
@@ -64,7 +64,7 @@ def oom_score(spec: objects_pb2.ContainerSpec, least: int) -> int:
     """
     if not 0 <= spec.oom_score_adj <= OOM_SCORE_ADJ_MAX:
         raise InvalidRequest(f"oom_score_adj {spec.oom_score_adj} is not between 0 and {OOM_SCORE_ADJ_MAX}")
-    return max(spec.oom_score_adj, least)
+    return max(spec.oom_score_adj, score_min)
 
 
 def device_nodes(devices: tuple[Device, ...]) -> list[dict[str, Any]]:

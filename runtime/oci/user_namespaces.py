@@ -31,13 +31,13 @@ from runtime.oci import mount_trees as trees
 
 log = logging.getLogger(__name__)
 
-IDS = 65_536  # users and groups of a container
+IDS = 65_536  # number of user and group IDs that a container has
 _FOLDERS = "m"  # prefix of staged folders
 _FILES = "f"  # prefix of staged files
 _FILE = "file"  # a file's mount point
 _OCTAL = re.compile(r"\\([0-7]{3})")  # how mountinfo writes spaces: proc_pid_mountinfo(5)
-_PINGS = "net.ipv4.ping_group_range"
-_MAKING_S_MAX = 10.0
+_PING_SYSCTL = "net.ipv4.ping_group_range"
+_CREATE_S_MAX = 10.0
 _NS_GET_USERNS = 0xB701  # linux/nsfs.h
 T = TypeVar("T")
 
@@ -48,11 +48,11 @@ class UserNamespace:
     def __init__(self, first: int) -> None:
         self.first = first
         self._descriptor: int | None = None
-        self._making = threading.Lock()
+        self._lock = threading.Lock()
 
     def descriptor(self) -> int:
         """Returns the namespace's descriptor. Blocks, and raises OSError or subprocess.SubprocessError."""
-        with self._making:
+        with self._lock:
             if self._descriptor is None:
                 self._descriptor = _create_namespace(self.first)
             return self._descriptor
@@ -95,12 +95,12 @@ class Staging:
         It is owned by a new user namespace, which it keeps alive. Blocks, and raises OSError.
         """
 
-        def keep(process: Path) -> None:
-            _map(process, self._namespace.first)
+        def capture(process: Path) -> None:
+            _write_id_maps(process, self._namespace.first)
             path.touch(mode=0o600, exist_ok=True)
             trees.bind(process / "ns/net", path)
 
-        _in_child(["unshare", "--user", "--net", "cat"], "net", keep)
+        _in_child(["unshare", "--user", "--net", "cat"], "net", capture)
 
     @asynccontextmanager
     async def staged(self, request: ContainerRequest) -> AsyncIterator[tuple[ContainerRequest, Stage | None]]:
@@ -143,7 +143,9 @@ class Stage:
             if info.st_uid < self._namespace.first:
                 os.chown(file.source, self._namespace.first + info.st_uid, self._namespace.first + info.st_gid)
         mounts = [
-            dataclasses.replace(mount, source=self._place(mount.source)) if isinstance(mount, BindMount) else mount
+            dataclasses.replace(mount, source=self._mount_mapped(mount.source))
+            if isinstance(mount, BindMount)
+            else mount
             for mount in request.mounts
         ]
         return dataclasses.replace(request, mounts=tuple(mounts))
@@ -156,7 +158,7 @@ class Stage:
         for option in mounts[0].options:
             name, _, value = option.partition("=")
             if name == "lowerdir":
-                layers = [str(self._place(Path(layer))) for layer in value.split(":")]
+                layers = [str(self._mount_mapped(Path(layer))) for layer in value.split(":")]
                 option = f"lowerdir={':'.join(layers)}"
             elif name == "upperdir":
                 info = Path(value).stat()
@@ -172,19 +174,19 @@ class Stage:
         there, and no process could enter both. Raises InvalidRequest or OSError.
         """
         linux = oci["linux"]
-        users = {"type": "user"}
+        user_namespace = {"type": "user"}
         if network_namespace is not None:
             self._owner = _owner_of(network_namespace)
-            users["path"] = path_for_runtime(self._owner)
+            user_namespace["path"] = path_for_runtime(self._owner)
         # An existing entry is another container's namespace (joined_namespaces.py).
         if all(entry["type"] != "user" for entry in linux["namespaces"]):
-            linux["namespaces"].append(users)
+            linux["namespaces"].append(user_namespace)
         for kind in ("uidMappings", "gidMappings"):
             linux[kind] = [{"containerID": 0, "hostID": self.first, "size": IDS}]
         if "kernel.domainname" in linux["sysctl"]:
             raise InvalidRequest("domainname: it cannot be set in a user namespace; leave out one of the two")
-        if _PINGS in linux["sysctl"]:
-            linux["sysctl"][_PINGS] = f"0 {IDS - 1}"
+        if _PING_SYSCTL in linux["sysctl"]:
+            linux["sysctl"][_PING_SYSCTL] = f"0 {IDS - 1}"
         for mount in oci["mounts"]:
             if mount["type"] == "bind":
                 mount["options"] += _locked_flags(mount["source"])
@@ -197,10 +199,10 @@ class Stage:
             os.close(owner)
         try:
             _remove(self._folder)
-        except OSError as error:  # the container is made all the same
+        except OSError as error:  # this must not fail the container's creation
             log.warning("%s is left: %s", self._folder, error)
 
-    def _place(self, source: Path) -> Path:
+    def _mount_mapped(self, source: Path) -> Path:
         if source.is_dir():
             target = self._new_folder(_FOLDERS)
         else:
@@ -224,13 +226,13 @@ class Stage:
 
 
 def make_network_within(user_namespace: str, path: Path) -> None:
-    """Mounts on `path` a new network namespace owned by the given user namespace. Blocks; raises OSError."""
+    """Creates a network namespace owned by `user_namespace` and mounts it on `path`. Blocks; raises OSError."""
 
-    def keep(process: Path) -> None:
+    def capture(process: Path) -> None:
         path.touch(mode=0o600, exist_ok=True)
         trees.bind(process / "ns/net", path)
 
-    _in_child(["nsenter", f"--user={user_namespace}", "unshare", "--net", "cat"], "net", keep)
+    _in_child(["nsenter", f"--user={user_namespace}", "unshare", "--net", "cat"], "net", capture)
 
 
 def _owner_of(namespace: Path) -> int:
@@ -246,7 +248,7 @@ def _locked_flags(source: str) -> list[str]:
     """Returns the mount's restrictions, which a user namespace cannot lift and must repeat (mount_namespaces(7))."""
     flags = os.statvfs(source).f_flag
     forbidden = {os.ST_NOSUID: "nosuid", os.ST_NODEV: "nodev", os.ST_NOEXEC: "noexec", os.ST_RDONLY: "ro"}
-    return [word for flag, word in forbidden.items() if flags & flag]
+    return [option for flag, option in forbidden.items() if flags & flag]
 
 
 def _remove(folder: Path) -> None:
@@ -255,7 +257,7 @@ def _remove(folder: Path) -> None:
         return
     prefix = f"{folder}/"
     for line in reversed(Path("/proc/self/mountinfo").read_text().splitlines()):
-        mount_point = _OCTAL.sub(lambda found: chr(int(found[1], 8)), line.split()[4])
+        mount_point = _OCTAL.sub(lambda match: chr(int(match[1], 8)), line.split()[4])
         if mount_point.startswith(prefix):
             trees.unmount(Path(mount_point))
     for entry in folder.iterdir():
@@ -266,11 +268,11 @@ def _remove(folder: Path) -> None:
 
 
 def _create_namespace(first: int) -> int:
-    def keep(process: Path) -> int:
-        _map(process, first)
+    def capture(process: Path) -> int:
+        _write_id_maps(process, first)
         return os.open(process / "ns/user", os.O_RDONLY | os.O_CLOEXEC)
 
-    return _in_child(["unshare", "--user", "cat"], "user", keep)
+    return _in_child(["unshare", "--user", "cat"], "user", capture)
 
 
 def path_for_runtime(descriptor: int) -> str:
@@ -282,28 +284,28 @@ def path_for_runtime(descriptor: int) -> str:
     return f"/proc/./{os.getpid()}/fd/{descriptor}"
 
 
-def _map(process: Path, first: int) -> None:
+def _write_id_maps(process: Path, first: int) -> None:
     for kind in ("uid_map", "gid_map"):
         (process / kind).write_text(f"0 {first} {IDS}\n")
 
 
-def _in_child(command: Sequence[str], kind: str, keep: Callable[[Path], T]) -> T:
-    """Runs `command`, and calls `keep` with its /proc folder once it has a new namespace.
+def _in_child(command: Sequence[str], kind: str, capture: Callable[[Path], T]) -> T:
+    """Runs `command`, and calls `capture` with its /proc folder once it has a new namespace.
 
     A child is needed because a multithreaded process cannot enter a user namespace. The command must exit when its
     input closes. Raises OSError.
     """
-    own = Path("/proc/self/ns", kind).stat().st_ino
+    parent_inode = Path("/proc/self/ns", kind).stat().st_ino
     child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
     assert child.stdin is not None
     try:
         process = Path(f"/proc/{child.pid}")
-        deadline = time.monotonic() + _MAKING_S_MAX
-        while (process / "ns" / kind).stat().st_ino == own:
+        deadline = time.monotonic() + _CREATE_S_MAX
+        while (process / "ns" / kind).stat().st_ino == parent_inode:
             if child.poll() is not None or time.monotonic() > deadline:
                 raise OSError(f"{' '.join(command)} makes no {kind} namespace; the log of fairwayd has its words")
             time.sleep(0.002)
-        return keep(process)
+        return capture(process)
     finally:
         child.stdin.close()
         child.wait()

@@ -18,7 +18,7 @@ class Endpoint:
     authority_pem: str = ""  # CA certificates to trust in addition to the system's
     user: str = ""
     password: str = field(default="", repr=False)
-    credential_helper: str = ""  # a program that gives user and password
+    credential_helper: str = ""  # a program that supplies the user and password
 
     @property
     def base_url(self) -> str:
@@ -27,7 +27,7 @@ class Endpoint:
 
 
 EndpointOf = Callable[[str], Endpoint]  # the cluster's settings for the registry of this name
-MayConnect = Callable[[str, int, str], bool]  # host as it is named, port, and an address that it resolves to
+MayConnect = Callable[[str, int, str], bool]  # takes a host name, a port and an address that the name resolves to
 
 
 @dataclass(frozen=True)

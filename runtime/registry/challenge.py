@@ -21,15 +21,15 @@ class Challenge:
 
 def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
     """Returns the challenges in order, skipping malformed parts."""
-    found: list[Challenge] = []
+    challenges: list[Challenge] = []
     for header in headers:
         for match in _SCHEME_OR_PARAMETER.finditer(header[:HEADER_LENGTH_MAX]):
             name, quoted, unquoted = match.groups()
             if quoted is None and unquoted is None:
-                found.append(Challenge(name.lower()))
-            elif found:
-                found[-1].parameters[name.lower()] = unquoted or re.sub(r"\\(.)", r"\1", quoted)
-    return found
+                challenges.append(Challenge(name.lower()))
+            elif challenges:
+                challenges[-1].parameters[name.lower()] = unquoted or re.sub(r"\\(.)", r"\1", quoted)
+    return challenges
 
 
 def find(challenges: Iterable[Challenge], scheme: str) -> Challenge | None:

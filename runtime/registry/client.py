@@ -1,6 +1,6 @@
 """Fetches manifests and blobs from a registry, with authentication, retries and resumed downloads.
 
-https://github.com/opencontainers/distribution-spec (pull), and Docker's registry API, which it was made from.
+Follows https://github.com/opencontainers/distribution-spec (pull) and its predecessor, Docker's registry API.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ REDIRECTS_MAX = 5
 WORDS_LENGTH_MAX = 300
 RESUMES_MAX = 50  # download attempts per blob
 CONNECTIONS_MAX = 8
-HOSTS_MAX = 1_000  # that one registry redirects to during one pull
+HOSTS_MAX = 1_000  # hosts that one registry may redirect to during one pull
 ASKED_MAX = 2  # authentication attempts per request, since a token may have expired
 TAGS_PER_PAGE = 1_000
 TAG_PAGES_MAX = 1_000
 TAGS_BYTES_MAX = 16 << 20
 _TAG = re.compile(r"\w[\w.-]{0,127}", re.ASCII)
-_chance = random.SystemRandom().random
+_jitter = random.SystemRandom().random
 MANIFEST_ACCEPT = ", ".join((*image_model.MANIFEST_TYPES, *image_model.INDEX_TYPES))
 # Each read passes through trio, h11, httpcore and httpx. There is no option for its size, which is 64 KiB.
 httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES_MAX
@@ -98,9 +98,9 @@ class RegistryClient:
 
     async def check(self) -> None:
         """Checks that the registry responds and accepts the login. Raises AccessDenied or Unavailable."""
-        if self.endpoint.credential_helper:  # also where the registry asks for no login here
+        if self.endpoint.credential_helper:  # test the helper even if the registry asks for no login
             await login_from(self.endpoint.credential_helper, self.endpoint.name)
-        async with self._answer("GET", "/v2/", "", {}, "its API"):
+        async with self._request("GET", "/v2/", "", {}, "its API"):
             pass
 
     async def digest_of(self, repository: str, reference: str) -> str:
@@ -110,7 +110,7 @@ class RegistryClient:
         """
         path = f"/v2/{repository}/manifests/{reference}"
         headers = {"Accept": MANIFEST_ACCEPT}
-        async with self._answer("HEAD", path, _scope(repository), headers, f"{repository}:{reference}") as response:
+        async with self._request("HEAD", path, _scope(repository), headers, f"{repository}:{reference}") as response:
             text = response.headers.get("Docker-Content-Digest", "")
         try:
             return image_model.checked_digest(text, "the registry's answer") if text else ""
@@ -123,7 +123,7 @@ class RegistryClient:
         headers = {"Accept": MANIFEST_ACCEPT}
         separator = "@" if reference.startswith("sha256:") else ":"
         what = f"{repository}{separator}{reference}"
-        async with self._answer("GET", path, _scope(repository), headers, what) as response:
+        async with self._request("GET", path, _scope(repository), headers, what) as response:
             kind = response.headers.get("Content-Type", "").partition(";")[0].strip()
             data = await self._body(response, image_model.DOCUMENT_BYTES_MAX, f"the manifest of {what}")
         document = Document(data, kind)
@@ -133,21 +133,21 @@ class RegistryClient:
 
     async def tags(self, repository: str) -> list[str]:
         """Lists all tags. Uses only the query of a pagination link, so that it cannot lead to another host."""
-        found: list[str] = []
+        tag_names: list[str] = []
         query = f"n={TAGS_PER_PAGE}"
-        left_bytes = TAGS_BYTES_MAX
+        remaining_bytes = TAGS_BYTES_MAX
         what = f"the tags of {repository}"
         for _ in range(TAG_PAGES_MAX):
             path = f"/v2/{repository}/tags/list?{query}"
-            async with self._answer("GET", path, _scope(repository), {}, what) as response:
-                data = await self._body(response, left_bytes, f"the list of {what}")
-            left_bytes -= len(data)
+            async with self._request("GET", path, _scope(repository), {}, what) as response:
+                data = await self._body(response, remaining_bytes, f"the list of {what}")
+            remaining_bytes -= len(data)
             try:
-                found += filter(_TAG.fullmatch, json.loads(data)["tags"] or ())
+                tag_names += filter(_TAG.fullmatch, json.loads(data)["tags"] or ())
             except (ValueError, KeyError, TypeError, RecursionError):
                 raise InvalidImage(f"registry {self.endpoint.name} sent something else for {what}") from None
             if not (query := response.links.get("next", {}).get("url", "").partition("?")[2]):
-                return found
+                return tag_names
         raise Unavailable(f"registry {self.endpoint.name} has more than {TAG_PAGES_MAX} pages of {what}")
 
     async def _body(self, response: httpx.Response, bytes_max: int, what: str) -> bytes:
@@ -169,9 +169,9 @@ class RegistryClient:
         offset = start_bytes
         stalled_attempts = 0
         for _ in range(RESUMES_MAX):
-            before = offset
+            attempt_start = offset
             try:
-                async with contextlib.aclosing(self._part(repository, blob, offset)) as chunks:
+                async with contextlib.aclosing(self._download_from(repository, blob, offset)) as chunks:
                     async for chunk in chunks:
                         offset += len(chunk)
                         yield chunk
@@ -180,53 +180,54 @@ class RegistryClient:
                 failure: Exception = Unavailable(f"registry {self.endpoint.name} sent {blob.digest} in part only")
             except httpx.HTTPError as error:
                 failure = self._unreachable(error)
-            stalled_attempts = 0 if offset > before else stalled_attempts + 1
+            stalled_attempts = 0 if offset > attempt_start else stalled_attempts + 1
             if stalled_attempts >= retry_plan.TRIES_MAX:
                 raise failure
             log.info("%s: going on at byte %d of %d", failure, offset, blob.size_bytes)
-            await trio.sleep(retry_plan.wait_s(stalled_attempts + 1, _chance()))
+            await trio.sleep(retry_plan.wait_s(stalled_attempts + 1, _jitter()))
         raise Unavailable(f"registry {self.endpoint.name} breaks off again and again while it sends {blob.digest}")
 
-    async def _part(self, repository: str, blob: Blob, offset: int) -> AsyncGenerator[bytes, None]:
+    async def _download_from(self, repository: str, blob: Blob, offset: int) -> AsyncGenerator[bytes, None]:
         headers = {"Accept-Encoding": "identity"}
         if offset:
             headers["Range"] = f"bytes={offset}-"
         path = f"/v2/{repository}/blobs/{blob.digest}"
-        async with self._answer("GET", path, _scope(repository), headers, f"{repository}, {blob.digest}") as response:
-            skipped = 0 if response.status_code == 206 else offset  # a server may not know ranges
+        async with self._request("GET", path, _scope(repository), headers, f"{repository}, {blob.digest}") as response:
+            bytes_to_skip = 0 if response.status_code == 206 else offset  # a server may ignore Range
             if response.status_code == 206 and not _begins_at(response, offset):
                 raise Unavailable(f"registry {self.endpoint.name} sent another part of {blob.digest} than was asked")
-            gathered = list[bytes]()
-            gathered_bytes = 0
+            batch = list[bytes]()
+            batch_bytes = 0
             try:
-                async for chunk in response.aiter_raw():  # with a size it would lose what came before a break
-                    gathered.append(chunk[skipped:])
-                    gathered_bytes += len(gathered[-1])
-                    skipped = max(0, skipped - len(chunk))
-                    if gathered_bytes >= CHUNK_BYTES:
-                        yield b"".join(gathered)
-                        gathered = []
-                        gathered_bytes = 0
+                # With a chunk size, httpx would lose its buffered bytes when the connection breaks.
+                async for chunk in response.aiter_raw():
+                    batch.append(chunk[bytes_to_skip:])
+                    batch_bytes += len(batch[-1])
+                    bytes_to_skip = max(0, bytes_to_skip - len(chunk))
+                    if batch_bytes >= CHUNK_BYTES:
+                        yield b"".join(batch)
+                        batch = []
+                        batch_bytes = 0
             except httpx.HTTPError:
-                if gathered_bytes:
-                    yield b"".join(gathered)
+                if batch_bytes:
+                    yield b"".join(batch)
                 raise
-            if gathered_bytes:
-                yield b"".join(gathered)
+            if batch_bytes:
+                yield b"".join(batch)
 
     @contextlib.asynccontextmanager
-    async def _answer(
+    async def _request(
         self, method: str, path: str, scope: str, headers: Mapping[str, str], what: str
     ) -> AsyncIterator[httpx.Response]:
         """Yields a successful response with its body unread."""
-        response = await self._opened_answer(method, path, scope, headers, what)
+        response = await self._send_with_retries(method, path, scope, headers, what)
         try:
             yield response
         finally:
             with trio.CancelScope(shield=True):
                 await response.aclose()
 
-    async def _opened_answer(
+    async def _send_with_retries(
         self, method: str, path: str, scope: str, headers: Mapping[str, str], what: str
     ) -> httpx.Response:
         for attempt in itertools.count(1):
@@ -237,7 +238,7 @@ class RegistryClient:
             except httpx.TransportError as error:
                 if attempt >= tries_max(error):
                     raise self._unreachable(error) from error
-                await trio.sleep(retry_plan.wait_s(attempt, _chance()))
+                await trio.sleep(retry_plan.wait_s(attempt, _jitter()))
                 continue
             except (httpx.HTTPError, httpx.InvalidURL) as error:
                 raise self._unreachable(error) from error
@@ -245,7 +246,7 @@ class RegistryClient:
                 break
             message = await _read_error_text(response)
             wait_s = retry_plan.repeat_after_s(
-                response.status_code, response.headers.get("Retry-After", ""), attempt, _chance(), time.time()
+                response.status_code, response.headers.get("Retry-After", ""), attempt, _jitter(), time.time()
             )
             if wait_s is None:
                 raise self._refusal(response, what, message)
@@ -258,18 +259,18 @@ class RegistryClient:
         """Follows redirects and returns the final response. Each host receives only its own credentials."""
         for hop in range(REDIRECTS_MAX + 1):
             permission = self._permission_for(url)
-            for asked in range(ASKED_MAX + 1):
-                sent = permission.headers(scope)
-                request = self._http.build_request(method, url, headers={**headers, **sent})
+            for attempt in range(ASKED_MAX + 1):
+                auth_headers = permission.headers(scope)
+                request = self._http.build_request(method, url, headers={**headers, **auth_headers})
                 response = await self._http.send(request, stream=True)
-                if response.status_code != 401 or asked == ASKED_MAX:
+                if response.status_code != 401 or attempt == ASKED_MAX:
                     break
                 challenges = parse_challenges(response.headers.get_list("WWW-Authenticate"))
-                if asked == 0 and sent and not find(challenges, "bearer") and permission.forget_token(scope):
+                if attempt == 0 and auth_headers and not find(challenges, "bearer") and permission.forget_token(scope):
                     await _read_error_text(response)  # Harbor says where to get a token only to a request without one
-                elif permission.can_answer(challenges, sent):
+                elif permission.can_answer(challenges, auth_headers):
                     await _read_error_text(response)
-                    await permission.ask(challenges, scope, sent, redirected=hop > 0)
+                    await permission.ask(challenges, scope, auth_headers, redirected=hop > 0)
                 else:
                     break
             if response.next_request is None:
@@ -291,8 +292,8 @@ class RegistryClient:
         name = url.netloc.decode()
         with contextlib.suppress(ValueError):
             name = registry_name(name)
-        known = self.endpoint if name == self.endpoint.name else self._endpoint_of(name)
-        return known if url.scheme == "https" or known.plain_http else Endpoint(name, plain_http=True)
+        endpoint = self.endpoint if name == self.endpoint.name else self._endpoint_of(name)
+        return endpoint if url.scheme == "https" or endpoint.plain_http else Endpoint(name, plain_http=True)
 
     def _refusal(self, response: httpx.Response, what: str, message: str) -> Exception:
         name = self.endpoint.name
@@ -301,10 +302,10 @@ class RegistryClient:
         if status in (401, 403):
             permission = self._permission_for(response.url)
             who = f"user {permission.user}" if permission.user else "strangers"
-            if (other := permission.endpoint.name) != name:
-                advice = f"; if it is a registry, try `fairway registry login {other}`" if status == 401 else ""
+            if (other_name := permission.endpoint.name) != name:
+                advice = f"; if it is a registry, try `fairway registry login {other_name}`" if status == 401 else ""
                 return AccessDenied(
-                    f"registry {name} redirects to {other}, which does not let {who} read {what}{detail}{advice}"
+                    f"registry {name} redirects to {other_name}, which does not let {who} read {what}{detail}{advice}"
                 )
             return AccessDenied(
                 f"registry {name} does not let {who} read {what}{detail}: it is not there, or "
@@ -313,8 +314,8 @@ class RegistryClient:
         if status == 404:
             return NotFound(f"registry {name} has no {what}{detail}")
         if status == 429:
-            after = retry_plan.asked_wait_s(response.headers.get("Retry-After", ""), time.time())
-            when = f"in {round(after / 60)} minutes" if after else "later"
+            wait_s = retry_plan.asked_wait_s(response.headers.get("Retry-After", ""), time.time())
+            when = f"in {round(wait_s / 60)} minutes" if wait_s else "later"
             return Unavailable(
                 f"registry {name} limits how much may be pulled{detail}: try again {when}, log in "
                 f"(`fairway registry login {name}`), or name a mirror"
@@ -369,6 +370,7 @@ async def _read_error_text(response: httpx.Response) -> str:
 
 
 def _trust(endpoint: Endpoint) -> ssl.SSLContext | bool:
+    """Returns the `verify` setting for httpx, which trusts the system's CAs and the endpoint's."""
     if endpoint.plain_http and not endpoint.authority_pem:
         return True  # default verification, in case it redirects to HTTPS
     context = client_context(ca_file=certifi.where())

@@ -18,18 +18,18 @@ def reason(error: BaseException) -> str:
 
 def tls_failure(error: BaseException) -> ssl.SSLError | None:
     """Returns the TLS error among the causes, if any. A premature EOF does not count."""
-    found = (
+    tls_errors = (
         cause for cause in _causes(error) if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError)
     )
-    return next(found, None)
+    return next(tls_errors, None)
 
 
 def _causes(error: BaseException) -> list[BaseException]:
     """Returns the chain from the error to its root cause."""
-    found = [error]
-    while (cause := _cause_of(found[-1])) is not None:
-        found.append(cause)
-    return found
+    chain = [error]
+    while (cause := _cause_of(chain[-1])) is not None:
+        chain.append(cause)
+    return chain
 
 
 def _cause_of(error: BaseException) -> BaseException | None:

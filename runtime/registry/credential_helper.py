@@ -16,7 +16,7 @@ from runtime.images.names import DEFAULT_REGISTRY
 
 RUN_S_MAX = 30.0
 OUTPUT_BYTES_MAX = 64 << 10
-_DOCKER_HUB = "https://index.docker.io/v1/"  # the name under which helpers keep its login
+_DOCKER_HUB = "https://index.docker.io/v1/"  # the name under which helpers store Docker Hub's login
 
 
 async def login_from(program: str, registry: str) -> tuple[str, str]:

@@ -16,14 +16,14 @@ import trio
 from runtime.errors import AccessDenied
 from runtime.registry.address import MayConnect
 
-BODY_BYTES_MAX = "fairway.body_bytes_max"  # an extension of requests whose response httpx reads as a whole
+BODY_BYTES_MAX = "fairway.body_bytes_max"  # request extension that limits a response which httpx reads in full
 
 
 def hooks(may_connect: MayConnect | None) -> dict[str, list[Callable[[Any], Awaitable[None]]]]:
     """Returns the event hooks. `may_connect` is None for a registry that an admin chose."""
     if may_connect is None:
-        return {"response": [_bound_body]}
-    return {"request": [partial(_check_target, may_connect)], "response": [_bound_body, _keep_compressed]}
+        return {"response": [_limit_body]}
+    return {"request": [partial(_check_target, may_connect)], "response": [_limit_body, _keep_compressed]}
 
 
 async def _check_target(may_connect: MayConnect, request: httpx.Request) -> None:
@@ -65,28 +65,28 @@ async def _keep_compressed(response: httpx.Response) -> None:
     response.headers.pop("Content-Encoding", None)
 
 
-async def _bound_body(response: httpx.Response) -> None:
+async def _limit_body(response: httpx.Response) -> None:
     if bytes_max := response.request.extensions.get(BODY_BYTES_MAX):
         assert isinstance(response.stream, httpx.AsyncByteStream)
-        response.stream = _Bounded(response.stream, bytes_max)
+        response.stream = _LimitedStream(response.stream, bytes_max)
 
 
-class _Bounded(httpx.AsyncByteStream):
-    """Ends after the chunk that passes the bound, so that the reader sees that it was passed."""
+class _LimitedStream(httpx.AsyncByteStream):
+    """Limits a response body. It still yields the chunk that exceeds the limit, so that the reader can tell."""
 
     def __init__(self, stream: httpx.AsyncByteStream, bytes_max: int) -> None:
         self._stream = stream
-        self._left_bytes = bytes_max
+        self._remaining_bytes = bytes_max
         self._chunks = aiter(stream)
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self
 
     async def __anext__(self) -> bytes:
-        if self._left_bytes < 0:
+        if self._remaining_bytes < 0:
             raise StopAsyncIteration
         data = await anext(self._chunks)
-        self._left_bytes -= len(data)
+        self._remaining_bytes -= len(data)
         return data
 
     async def aclose(self) -> None:

@@ -28,13 +28,13 @@ TOKEN_LIFE_S_DEFAULT = 60.0  # the specification's default
 TOKEN_SPARE_S = 10.0  # stop using a token this long before it expires
 TOKEN_BYTES_MAX = 64 << 10
 REFRESH_USER = "<token>"
-_chance = random.SystemRandom().random
+_jitter = random.SystemRandom().random
 
 
 @dataclass(frozen=True)
 class _Token:
     text: str
-    until_s: float  # trio's clock
+    until_s: float  # on trio's clock
 
 
 class Permission:
@@ -47,7 +47,7 @@ class Permission:
         self._http = http
         self._tokens: dict[str, _Token] = {}
         self._basic = False
-        self._asking = trio.Lock()  # parallel downloads share one token
+        self._lock = trio.Lock()  # parallel downloads share one token
 
     def headers(self, scope: str) -> dict[str, str]:
         """Returns the Authorization header, or {} if none was requested or the token has expired."""
@@ -62,31 +62,33 @@ class Permission:
         """Drops the scope's token and returns whether there was one."""
         return self._tokens.pop(scope, None) is not None
 
-    def can_answer(self, challenges: Sequence[Challenge], refused: Mapping[str, str]) -> bool:
-        """Returns whether other credentials than the `refused` headers may be available."""
+    def can_answer(self, challenges: Sequence[Challenge], refused_headers: Mapping[str, str]) -> bool:
+        """Returns whether credentials other than those in `refused_headers` may be available."""
         if find(challenges, "bearer") is not None:
             return True
-        untried = bool(self.endpoint.credential_helper or (self.user and not refused))
-        return untried and find(challenges, "basic") is not None
+        has_other_login = bool(self.endpoint.credential_helper or (self.user and not refused_headers))
+        return has_other_login and find(challenges, "basic") is not None
 
     async def ask(
-        self, challenges: Sequence[Challenge], scope: str, refused: Mapping[str, str], *, redirected: bool
+        self, challenges: Sequence[Challenge], scope: str, refused_headers: Mapping[str, str], *, redirected: bool
     ) -> None:
         """Obtains the credentials that the challenges ask for.
 
         Tokens and a helper's password are fetched again, since they may have expired. After a redirect the challenge's
         scope wins, since the repository may have another name. Raises AccessDenied or Unavailable.
         """
-        async with self._asking:
-            if self.headers(scope) != refused and self.headers(scope):
-                return  # another download has asked meanwhile
+        async with self._lock:
+            if self.headers(scope) != refused_headers and self.headers(scope):
+                return  # another download has already obtained new credentials
             if self.endpoint.credential_helper:
                 self.user, self._password = await login_from(self.endpoint.credential_helper, self.endpoint.name)
             bearer = find(challenges, "bearer")
             self._basic = bearer is None
             if bearer is not None:
-                named = bearer.parameters.get("scope", "")
-                self._tokens[scope] = await self._token(bearer, (named or scope) if redirected else (scope or named))
+                challenge_scope = bearer.parameters.get("scope", "")
+                self._tokens[scope] = await self._token(
+                    bearer, (challenge_scope or scope) if redirected else (scope or challenge_scope)
+                )
 
     def _basic_text(self) -> str:
         pair = f"{self.user}:{self._password}".encode()
@@ -101,25 +103,27 @@ class Permission:
             raise AccessDenied(
                 f"registry {self.endpoint.name} would have its password sent to {realm[:200]} in the clear"
             )
-        answer = await self._answer(realm, challenge.parameters.get("service", ""), scope)
-        text = answer.get("token") or answer.get("access_token")
-        life_s = answer.get("expires_in")
+        document = await self._token_document(realm, challenge.parameters.get("service", ""), scope)
+        text = document.get("token") or document.get("access_token")
+        expires_in = document.get("expires_in")
         if not isinstance(text, str) or not text or "\n" in text or "\r" in text:
             raise Unavailable(f"{realm} gave no token for registry {self.endpoint.name}")
-        life = float(life_s) if isinstance(life_s, int | float) and life_s > 0 else TOKEN_LIFE_S_DEFAULT
-        return _Token(text, trio.current_time() + max(life - TOKEN_SPARE_S, TOKEN_SPARE_S))
+        lifetime_s = (
+            float(expires_in) if isinstance(expires_in, int | float) and expires_in > 0 else TOKEN_LIFE_S_DEFAULT
+        )
+        return _Token(text, trio.current_time() + max(lifetime_s - TOKEN_SPARE_S, TOKEN_SPARE_S))
 
     async def _post_or_get(self, realm: str, service: str, scope: str) -> httpx.Response:
         fields = {name: value for name, value in (("service", service), ("scope", scope)) if value}
-        bound = {BODY_BYTES_MAX: TOKEN_BYTES_MAX}
+        size_limit = {BODY_BYTES_MAX: TOKEN_BYTES_MAX}
         if self.user == REFRESH_USER:
             form = {"grant_type": "refresh_token", "client_id": CLIENT_ID, "refresh_token": self._password, **fields}
-            return await self._http.post(realm, data=form, follow_redirects=True, extensions=bound)
+            return await self._http.post(realm, data=form, follow_redirects=True, extensions=size_limit)
         basic = {"Authorization": self._basic_text()} if self.user else {}
         query = {**fields, "scope": scope.split(), **({"account": self.user} if self.user else {})}
         url = httpx.URL(realm).copy_merge_params(query)
         # httpx drops Authorization on a redirect to another host.
-        return await self._http.get(url, headers=basic, follow_redirects=True, extensions=bound)
+        return await self._http.get(url, headers=basic, follow_redirects=True, extensions=size_limit)
 
     async def _last_response(self, realm: str, service: str, scope: str) -> httpx.Response:
         """Requests a token, with the same retry policy as requests to the registry."""
@@ -132,16 +136,16 @@ class Permission:
                         f"{realm}, which gives tokens for registry {self.endpoint.name}, does not answer: "
                         f"{reason(error)}"
                     ) from error
-                await trio.sleep(retry_plan.wait_s(attempt, _chance()))
+                await trio.sleep(retry_plan.wait_s(attempt, _jitter()))
                 continue
             retry_after = response.headers.get("Retry-After", "")
-            wait_s = retry_plan.repeat_after_s(response.status_code, retry_after, attempt, _chance(), time.time())
+            wait_s = retry_plan.repeat_after_s(response.status_code, retry_after, attempt, _jitter(), time.time())
             if wait_s is None:
                 break
             await trio.sleep(wait_s)
         return response
 
-    async def _answer(self, realm: str, service: str, scope: str) -> dict[str, Any]:
+    async def _token_document(self, realm: str, service: str, scope: str) -> dict[str, Any]:
         response = await self._last_response(realm, service, scope)
         if response.status_code in (400, 401, 403):
             if helper := self.endpoint.credential_helper:
@@ -153,9 +157,9 @@ class Permission:
         if response.status_code != 200 or len(response.content) > TOKEN_BYTES_MAX:
             raise Unavailable(f"{realm} gave no token: HTTP status {response.status_code}")
         try:
-            answer = json.loads(response.content)
+            document = json.loads(response.content)
         except (ValueError, RecursionError):
-            answer = None
-        if not isinstance(answer, dict):
+            document = None
+        if not isinstance(document, dict):
             raise Unavailable(f"{realm} gave no token: its answer is not JSON")
-        return answer
+        return document

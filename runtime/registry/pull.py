@@ -39,7 +39,7 @@ class PullResult:
     digest: str  # as Resolved.digest
 
 
-# (layer, bytes that have come, whether the layer is here and verified)
+# Called with a layer, the bytes received so far, and whether the layer is stored and verified.
 OnProgress = Callable[[Blob, int, bool], None]
 
 
@@ -83,8 +83,8 @@ class Puller:
                 log.info("image %s is not had from %s: %s", name, source.description, error)
                 continue
             # The mirrors that lack it are not asked again.
-            left = tuple(sources[number:])
-            return Resolved(name, resolved[0], resolved[1], resolved[2], left)
+            remaining_sources = tuple(sources[number:])
+            return Resolved(name, resolved[0], resolved[1], resolved[2], remaining_sources)
         raise _combine_failures(failures)
 
     async def fetch(
@@ -126,11 +126,11 @@ class Puller:
         self, name: str, reference: str, source: Source, architecture: str
     ) -> tuple[str, Manifest, dict[str, bytes]]:
         client = await self._client(source)
-        first = document = await client.manifest(source.repository, reference)
+        top_document = document = await client.manifest(source.repository, reference)
         for _ in range(INDEX_DEPTH_MAX):
             if not _is_index(document):
                 manifest = image_model.parse_manifest(document.data, document.media_type)
-                return first.digest, manifest, {manifest.digest: document.data}
+                return top_document.digest, manifest, {manifest.digest: document.data}
             blob = _entry_for(document, name, architecture)
             document = await client.manifest(source.repository, blob.digest)
         raise InvalidImage(f"the indexes of {name} are nested deeper than {INDEX_DEPTH_MAX}")
@@ -155,19 +155,19 @@ class Puller:
         raise _combine_failures(failures)
 
     async def _client(self, source: Source) -> RegistryClient:
-        known = self._clients.get(source.endpoint.name)
-        if known is None:
+        client = self._clients.get(source.endpoint.name)
+        if client is None:
             opening = RegistryClient.opened(source.endpoint, self._endpoint_of, self._may_connect)
-            known = await self._stack.enter_async_context(opening)
-            self._clients[source.endpoint.name] = known
-        return known
+            client = await self._stack.enter_async_context(opening)
+            self._clients[source.endpoint.name] = client
+        return client
 
 
 def _entry_for(index: Document, name: str, architecture: str) -> Blob:
     entries = image_model.parse_document(index.data, f"the index of {name}").get("manifests")
-    offered = [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
+    candidates = [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
     return image_model.parse_blob(
-        image_model.choose_platform(offered, architecture), f"an entry of the index of {name}"
+        image_model.choose_platform(candidates, architecture), f"an entry of the index of {name}"
     )
 
 
@@ -183,8 +183,8 @@ def _combine_failures(failures: Sequence[RuntimeFailure]) -> RuntimeFailure:
     last = failures[-1]
     if len(failures) == 1:
         return last
-    before = "; ".join(str(failure) for failure in failures[:-1])
-    return type(last)(f"{last} (before that: {before})")
+    earlier_messages = "; ".join(str(failure) for failure in failures[:-1])
+    return type(last)(f"{last} (before that: {earlier_messages})")
 
 
 async def _single_chunk(data: bytes) -> AsyncGenerator[bytes, None]:

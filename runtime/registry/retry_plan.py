@@ -13,13 +13,13 @@ from proto.process.backoff import delay_after
 TRIES_MAX = 5  # consecutive attempts without progress
 WAIT_S_MIN = 0.5
 WAIT_S_MAX = 15.0
-ASKED_WAIT_S_MAX = 60.0  # more than this is not waited for
+ASKED_WAIT_S_MAX = 60.0  # a longer Retry-After is reported as an error instead
 REPEATED_STATUSES = frozenset({408, 425, 429, 500, 502, 503, 504})
 
 
-def wait_s(attempt: int, chance: float) -> float:
-    """Returns the exponential backoff after `attempt`, scaled to 50-100% by `chance` (0 to 1)."""
-    return delay_after(attempt, WAIT_S_MIN, WAIT_S_MAX) * (0.5 + chance / 2)
+def wait_s(attempt: int, jitter: float) -> float:
+    """Returns the exponential backoff after `attempt`, scaled to 50-100% by `jitter` (0 to 1)."""
+    return delay_after(attempt, WAIT_S_MIN, WAIT_S_MAX) * (0.5 + jitter / 2)
 
 
 def asked_wait_s(retry_after: str, now_unix_s: float) -> float | None:
@@ -34,11 +34,11 @@ def asked_wait_s(retry_after: str, now_unix_s: float) -> float | None:
     return max(0.0, moment.timestamp() - now_unix_s)
 
 
-def repeat_after_s(status: int, retry_after: str, attempt: int, chance: float, now_unix_s: float) -> float | None:
+def repeat_after_s(status: int, retry_after: str, attempt: int, jitter: float, now_unix_s: float) -> float | None:
     """Returns the delay after `attempt`, which counts from 1, or None if the response is final."""
     if status not in REPEATED_STATUSES or attempt >= TRIES_MAX:
         return None
-    asked = asked_wait_s(retry_after, now_unix_s)
-    if asked is None:
-        return wait_s(attempt, chance)
-    return asked if asked <= ASKED_WAIT_S_MAX else None
+    requested_s = asked_wait_s(retry_after, now_unix_s)
+    if requested_s is None:
+        return wait_s(attempt, jitter)
+    return requested_s if requested_s <= ASKED_WAIT_S_MAX else None
