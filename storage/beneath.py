@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 # <linux/fs.h>
 RENAME_NOREPLACE = 1
 RENAME_EXCHANGE = 2
@@ -20,7 +20,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 @contextmanager
 def opened_top(path: Path) -> Iterator[int]:
     """Yields a descriptor of the folder. Raises NotADirectoryError if the last component is a symlink."""
-    folder = os.open(path, _FOLDER)
+    folder = os.open(path, _FOLDER_FLAGS)
     try:
         yield folder
     finally:
@@ -39,16 +39,16 @@ def opened_folder(root: int, parts: Sequence[bytes]) -> Iterator[int]:
 
 def open_folder(root: int, parts: Sequence[bytes]) -> int:
     """Works like `opened_folder`, but the caller closes the descriptor."""
-    here = os.dup(root)
+    current = os.dup(root)
     try:
-        for part in parts:
-            below = os.open(part, _FOLDER, dir_fd=here)
-            os.close(here)
-            here = below
+        for name in parts:
+            child = os.open(name, _FOLDER_FLAGS, dir_fd=current)
+            os.close(current)
+            current = child
     except BaseException:
-        os.close(here)
+        os.close(current)
         raise
-    return here
+    return current
 
 
 def rename_with(flag: int, old_folder: int, old: bytes, new_folder: int, new: bytes) -> bool:

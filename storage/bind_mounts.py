@@ -47,7 +47,7 @@ def is_docker_socket(source: str) -> bool:
 
 
 def is_harmless(source: str) -> bool:
-    """Returns whether tasks may always read it."""
+    """Returns whether every task may mount this path read-only."""
     path = Path(os.path.normpath(source))
     return any(_is_below(path, Path(prefix)) for prefix in HARMLESS)
 
@@ -65,12 +65,12 @@ def allowed_source(
     Raises NotAllowed, or NotFound for a missing path below a prefix. It never reveals what exists elsewhere.
     """
     resolved = Path(os.path.realpath(source))
-    for_writing = [Path(os.path.realpath(prefix)) for prefix in allowed]
-    prefixes = [*for_writing, *(Path(os.path.realpath(prefix)) for prefix in read_only)]
-    shown = ", ".join(str(prefix) for prefix in allowed) or "nothing"
+    writable_prefixes = [Path(os.path.realpath(prefix)) for prefix in allowed]
+    prefixes = [*writable_prefixes, *(Path(os.path.realpath(prefix)) for prefix in read_only)]
+    allowed_text = ", ".join(str(prefix) for prefix in allowed) or "nothing"
     refusal = NotAllowed(
-        f"bind mount of {source}: this host allows {shown}; to allow it: `fairway allow mount {shlex.quote(source)}`, "
-        f"or {CONFIGURATION_KEY} in the host's fairwayd.toml"
+        f"bind mount of {source}: this host allows {allowed_text}; to allow it: "
+        f"`fairway allow mount {shlex.quote(source)}`, or {CONFIGURATION_KEY} in the host's fairwayd.toml"
     )
     if not any(_is_below(resolved, prefix) for prefix in prefixes):
         raise refusal
@@ -84,13 +84,13 @@ def allowed_source(
         file = _make_folder(source, resolved)
     try:
         # Check the path that was really opened: a parent may have become a symlink meanwhile.
-        reached = Path(f"/proc/self/fd/{file}").readlink()
-        if not any(_is_below(reached, prefix) for prefix in prefixes):
+        opened_path = Path(f"/proc/self/fd/{file}").readlink()
+        if not any(_is_below(opened_path, prefix) for prefix in prefixes):
             raise refusal
         info = os.fstat(file)
     finally:
         os.close(file)
-    writable = any(_is_below(reached, prefix) for prefix in for_writing)
+    writable = any(_is_below(opened_path, prefix) for prefix in writable_prefixes)
     return CheckedSource(resolved, info.st_dev, info.st_ino, not writable)
 
 
@@ -105,9 +105,9 @@ def _make_folder(source: str, resolved: Path) -> int:
         for part in resolved.parts[1:]:
             with contextlib.suppress(FileExistsError):
                 os.mkdir(part, FOLDER_MODE, dir_fd=folder)
-            inner = os.open(part, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+            child = os.open(part, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
             os.close(folder)
-            folder = inner
+            folder = child
             if not stat.S_ISDIR(os.fstat(folder).st_mode):
                 raise OSError(errno.ENOTDIR, f"{part} is no folder")
     except OSError as error:

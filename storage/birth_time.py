@@ -16,7 +16,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def birth_time_ns(path: Path) -> int | None:
-    """Returns Unix time, or None if the file system does not record it. It does not follow a link. Raises OSError."""
+    """Returns a file's creation time, or None if its file system does not record one.
+
+    The time is in nanoseconds since the Unix epoch. Does not follow a symlink. Raises OSError.
+    """
     result = ctypes.create_string_buffer(_STATX.size)
     if _libc.statx(_AT_FDCWD, os.fsencode(path), _AT_SYMLINK_NOFOLLOW, _STATX_BTIME, result):
         code = ctypes.get_errno()

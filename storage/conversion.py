@@ -1,8 +1,8 @@
-"""Gives a volume another driver, file system or pool on its host.
+"""Converts a volume to another driver, file system or pool on the same host.
 
-Its files are copied to POOL/.converting-ID, which is renamed when it is complete. The old data stay whole until
-the cluster has stored the new storage, and only then does the new folder take their place.
-Every step may be interrupted and repeated.
+The files are copied to POOL/.converting-ID, which is renamed when the copy is complete. The old data stay intact until
+the cluster has stored the new storage settings. Only then does the new folder replace them. Every step may be
+interrupted and repeated.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
     On failure, removes the partial copy and raises StorageFailure or OSError.
     """
     converted = _converted_folder(target.folder, conversion_id)
-    if await trio.Path(converted).exists():  # the cluster may already count on it
+    if await trio.Path(converted).exists():  # the cluster may already rely on this finished copy
         return
     await trio.to_thread.run_sync(_check_one_file_system, source.data)
     await discard(target)

@@ -29,18 +29,18 @@ _SET_SUBVOLUME_FLAGS = 0x4008941A  # <linux/btrfs.h>
 
 
 def scratch(path: Path) -> None:
-    """Removes what Fairway has staged for an import, a transfer or a conversion."""
+    """Removes temporary data that Fairway staged for an import, a transfer or a conversion."""
     assert any(part.startswith(_SCRATCH) for part in path.parts), f"{path} is not scratch space"
     _remove_tree(path)
 
 
 def remove_superseded(path: Path) -> None:
-    """Removes a point, or a copy's content, whose data the volume has in the same or a later state."""
+    """Removes a point or a copy's content, when the volume has the same or newer data."""
     _remove_tree(path)
 
 
 def remove_discarded(folder: Path) -> None:
-    """Removes a volume, a copy or an entry of the trash that the cluster has given up, all or nothing."""
+    """Atomically removes a volume, a copy or a trash entry that the cluster has discarded."""
     removing = folder.with_name(f"{REMOVING}{folder.name}")
     if folder.exists():
         _remove_tree(removing)
@@ -69,7 +69,7 @@ async def subvolumes(paths: Sequence[Path]) -> None:
 
 
 def _remove_tree(path: Path) -> None:
-    """Removes what it can of a folder, or whatever else is there. Links are not followed."""
+    """Removes a file, a symlink or as much of a folder as possible. Does not follow symlinks."""
     with suppress(OSError):
         path.unlink()
     with suppress(RecursionError):

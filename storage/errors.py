@@ -18,7 +18,7 @@ class NotAllowed(StorageFailure):
 
 
 class NotFound(StorageFailure):
-    """Reports that the volume or path that was named does not exist on this host."""
+    """Reports that a volume or path does not exist on this host."""
 
 
 class NoSpace(StorageFailure):

@@ -4,8 +4,9 @@
     extents.py send IMAGE [PARENT]
     extents.py receive IMAGE BYTES_MAX [PARENT]
 
-Clones share what has not changed, so comparing where their extents lie finds the changes without reading any data.
-The stream has ranges (offset, length, whether data follow); the last has length 0 and the size as its offset.
+Clones share unchanged extents, so comparing the extents' physical positions finds the changes without reading data.
+The stream is a series of ranges (offset, length, whether data follow). The last has length 0, and the file's size as
+its offset.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _MAP = struct.Struct("QQIII4x")
 _EXTENT = struct.Struct("QQQ16xI12x")
 _SYNC = 0x1
 _UNWRITTEN = 0x800
-_PLACE_UNKNOWN = 0x2 | 0x4 | 0x8 | 0x100
+_LOCATION_UNKNOWN = 0x2 | 0x4 | 0x8 | 0x100
 _PUNCH_HOLE = 0x3
 RANGE = struct.Struct("!QQ?")
 Extent = tuple[int, int, int | None]  # start, end, physical offset minus start (None if unknown)
@@ -44,34 +45,33 @@ Range = tuple[int, int, bool]  # start, end, has data
 def differences(new: Sequence[Extent], old: Sequence[Extent]) -> Iterator[Range]:
     """Yields the ranges in which two files may differ."""
 
-    def at(extents: Sequence[Extent], offset: int) -> Extent | None:
+    def extent_at(extents: Sequence[Extent], offset: int) -> Extent | None:
         index = bisect.bisect_right(extents, offset, key=lambda extent: extent[0]) - 1
         return extents[index] if index >= 0 and offset < extents[index][1] else None
 
     for start, end in itertools.pairwise(sorted({edge for extent in (*new, *old) for edge in extent[:2]})):
-        after = at(new, start)
-        before = at(old, start)
-        if after is None and before is not None:
+        new_extent = extent_at(new, start)
+        old_extent = extent_at(old, start)
+        if new_extent is None and old_extent is not None:
             yield start, end, False
-        elif after is not None and (before is None or after[2] is None or after[2] != before[2]):
+        elif new_extent is not None and (old_extent is None or new_extent[2] is None or new_extent[2] != old_extent[2]):
             yield start, end, True
 
 
 def _extents(file: int) -> list[Extent]:
-    found: list[Extent] = []
+    extents: list[Extent] = []
     offset = 0
     while True:
-        answer = bytearray(_MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_PER_CALL)) + bytes(
-            _EXTENT.size * EXTENTS_PER_CALL
-        )
-        fcntl.ioctl(file, _FIEMAP, answer)
-        count = _MAP.unpack_from(answer)[3]
+        header = _MAP.pack(offset, 1 << 62, _SYNC, 0, EXTENTS_PER_CALL)
+        buffer = bytearray(header) + bytes(_EXTENT.size * EXTENTS_PER_CALL)
+        fcntl.ioctl(file, _FIEMAP, buffer)
+        count = _MAP.unpack_from(buffer)[3]
         if not count:
-            return found
-        for start, physical, length, flags in _EXTENT.iter_unpack(answer[_MAP.size :][: count * _EXTENT.size]):
+            return extents
+        for start, physical, length, flags in _EXTENT.iter_unpack(buffer[_MAP.size :][: count * _EXTENT.size]):
             offset = start + length
             if not flags & _UNWRITTEN:
-                found.append((start, offset, None if flags & _PLACE_UNKNOWN else physical - start))
+                extents.append((start, offset, None if flags & _LOCATION_UNKNOWN else physical - start))
 
 
 def data_ranges(file: int, offset: int = 0) -> Iterator[Range]:
@@ -96,16 +96,16 @@ def _create_empty(path: str) -> int:
 def clone(image: str, target: str, mount: str = "") -> None:
     source = os.open(image, os.O_RDONLY)
     file = _create_empty(target)
-    top = os.open(mount, os.O_RDONLY) if mount else None
-    if top is not None and not os.path.ismount(mount):
+    mount_root = os.open(mount, os.O_RDONLY) if mount else None
+    if mount_root is not None and not os.path.ismount(mount):
         raise OSError(f"{mount} is not mounted")
     try:
-        if top is not None:
-            fcntl.ioctl(top, FIFREEZE)
+        if mount_root is not None:
+            fcntl.ioctl(mount_root, FIFREEZE)
         fcntl.ioctl(file, FICLONE, source)
     finally:
-        if top is not None:  # also where a killed clone has left it frozen
-            fcntl.ioctl(top, FITHAW)
+        if mount_root is not None:  # also thaws a file system that a killed clone left frozen
+            fcntl.ioctl(mount_root, FITHAW)
 
 
 def send(image: str, parent: str = "") -> None:

@@ -2,9 +2,9 @@
 
     fence.py FOLDER CGROUP_PARENT [WATCHDOG]
 
-It needs nothing of fairwayd but FOLDER/holds.json (storage/holds.py), and ends when that has no lease left. It keeps
-acting on an expired lease, because a daemon that was stopped may go on to start a task. Only the standard library is
-used, and its memory is locked: it must work while the host's disks do not.
+All it needs from fairwayd is FOLDER/holds.json (storage/holds.py), and it exits when that file has no leases. It keeps
+enforcing an expired lease, because a suspended daemon may resume and start a task. It uses only the standard library
+and locks its memory, because it must work even when the host's disks do not.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ HOLDS = "holds.json"
 LOCK = "fence.lock"
 ARMED = "fence.armed"
 FENCED = ".fenced"  # suffix after a volume's id; the file says when the fence last acted, and on which tasks
-LOOK_S = 0.25
+LOOK_S = 0.25  # longest time between two checks of the leases
 WATCHDOG_S = 5
 _CGROUPS = Path("/sys/fs/cgroup")
 _WDIOC_SETTIMEOUT = 0xC0045706  # <linux/watchdog.h>
@@ -62,7 +62,7 @@ def read_leases(folder: Path) -> dict[str, Any]:
 
 def _kill(parent: str, task_id: str) -> bool:
     """Kills the processes of a task and its init tasks, and returns whether there were any."""
-    found = False
+    had_processes = False
     for root in (_CGROUPS, _CGROUPS / "freezer", _CGROUPS / "pids"):
         for top in (root / parent.strip("/")).glob(f"{task_id}*"):
             for group, _, _ in os.walk(top):
@@ -70,37 +70,37 @@ def _kill(parent: str, task_id: str) -> bool:
                     Path(group, "cgroup.kill").write_text("1")
                 with contextlib.suppress(OSError):
                     for pid in filter(None, map(int, Path(group, "cgroup.procs").read_text().split())):
-                        found = True
+                        had_processes = True
                         with contextlib.suppress(ProcessLookupError):
                             os.kill(pid, signal.SIGKILL)
                     Path(group, "freezer.state").write_text("THAWED")  # with v1, frozen processes do not die
-    return found
+    return had_processes
 
 
-def _note(folder: Path, volume_id: str, tasks: list[str], at_s: float) -> None:
+def _record_fencing(folder: Path, volume_id: str, tasks: list[str], at_s: float) -> None:
     """Records the fencing before the kill, so that the daemon can tell why a task has ended."""
     with contextlib.suppress(OSError):
-        fresh = folder / f"{FENCED}.new"
-        fresh.write_text(json.dumps({"at_s": at_s, "tasks": tasks}))
-        fresh.replace(folder / f"{volume_id}{FENCED}")
+        temporary = folder / f"{FENCED}.new"
+        temporary.write_text(json.dumps({"at_s": at_s, "tasks": tasks}))
+        temporary.replace(folder / f"{volume_id}{FENCED}")
 
 
 def _unmount(paths: list[str]) -> None:
     for path in paths:
         with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-            stack.callback(os.close, place := os.open(path, os.O_PATH))
+            stack.callback(os.close, mount_point := os.open(path, os.O_PATH))
             if not _libc.umount2(os.fsencode(path), _MNT_DETACH):
-                stack.callback(os.close, top := os.open(".", os.O_RDONLY, dir_fd=place))
-                fcntl.ioctl(top, _FITHAW)  # a task that waits in a frozen file system cannot die
+                stack.callback(os.close, mount_root := os.open(".", os.O_RDONLY, dir_fd=mount_point))
+                fcntl.ioctl(mount_root, _FITHAW)  # a task that waits in a frozen file system cannot die
 
 
 def _open_watchdog(path: str) -> int:
     device = os.open(path, os.O_WRONLY)
     try:
-        granted = struct.unpack("i", fcntl.ioctl(device, _WDIOC_SETTIMEOUT, struct.pack("i", WATCHDOG_S)))[0]
+        timeout_s = struct.unpack("i", fcntl.ioctl(device, _WDIOC_SETTIMEOUT, struct.pack("i", WATCHDOG_S)))[0]
     except OSError as error:
-        granted = WATCHDOG_S if error.errno == errno.ENOTTY else 0  # ENOTTY: a FIFO to a program that has the device
-    if not 0 < granted <= WATCHDOG_S:
+        timeout_s = WATCHDOG_S if error.errno == errno.ENOTTY else 0  # ENOTTY: a FIFO to a program that has the device
+    if not 0 < timeout_s <= WATCHDOG_S:
         os.write(device, b"V")
         sys.exit(f"{path} does not take a timeout of {WATCHDOG_S} s")
     return device
@@ -114,17 +114,17 @@ def enforce(
     unmount: Callable[[str, list[str]], None],
 ) -> tuple[bool, float]:
     """Enforces expired leases. Returns whether their tasks were already gone, and when to check again."""
-    gone = True
+    tasks_gone = True
     next_s = clock() + LOOK_S
     for name, lease in leases.items():
         if lease["until_s"] > clock():
             next_s = min(next_s, lease["until_s"])
             continue
-        _note(folder, name, lease["tasks"], clock())
+        _record_fencing(folder, name, lease["tasks"], clock())
         for task_id in lease["tasks"]:
-            gone &= not kill(task_id)
+            tasks_gone &= not kill(task_id)
         unmount(name, lease["mounts"])
-    return gone, next_s
+    return tasks_gone, next_s
 
 
 def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
@@ -139,9 +139,9 @@ def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
 
     while leases := read_leases(folder):
         unmounting = {name: thread for name, thread in unmounting.items() if thread.is_alive()}
-        unmounted = not unmounting
-        gone, next_s = enforce(folder, leases, now_s, partial(_kill, parent), unmount)
-        if watchdog is not None and gone and unmounted:
+        unmounts_done = not unmounting
+        tasks_gone, next_s = enforce(folder, leases, now_s, partial(_kill, parent), unmount)
+        if watchdog is not None and tasks_gone and unmounts_done:
             os.write(watchdog, b".")
         time.sleep(max(next_s - now_s(), 0))
 

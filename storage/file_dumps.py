@@ -1,6 +1,6 @@
-"""Puts the files of a dump among a volume's other restored files, before any task has them. All functions block.
+"""Merges the files of a dump into a volume's other restored files, before any task uses them. All functions block.
 
-Such a dump is a tar archive with the folder `files`, and last the empty file `end` (spec/volumes/backup_recipes.py).
+The dump is a tar archive of the folder `files`, followed by the empty file `end` (spec/volumes/backup_recipes.py).
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ _UNPACKED = "dump-files"
 
 @usual_umask()
 def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None:
-    """Moves what has one of these `names` from `dump` to `subpath` below `top`, and deletes `dump`. No link is
-    followed. Raises StorageFailure, OSError."""
+    """Moves the entries that match the patterns `names` from `dump` to `subpath` below `top`, and deletes `dump`.
+
+    Does not follow symlinks. Raises StorageFailure or OSError.
+    """
     unpacked = dump.with_name(_UNPACKED)
     unpacked.mkdir(mode=0o700)
     try:
@@ -36,18 +38,18 @@ def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None
     if not os.path.lexists(unpacked / "end"):
         raise StorageFailure("the dump cannot be unpacked: it is cut short")
     make_subpaths(top, [subpath])
-    waiting = [
+    pending = [
         (
             checked_source(unpacked, "files").path,
             checked_source(top.parent, top.name, *PurePosixPath(subpath).parts).path,
         )
     ]
-    while waiting:
-        source, target = waiting.pop()
+    while pending:
+        source, target = pending.pop()
         for entry in sorted(source.iterdir()):
             if any(fnmatchcase(entry.name, name) for name in names) or not os.path.lexists(target / entry.name):
                 erase.scratch(target / entry.name)
                 entry.rename(target / entry.name)
             else:
-                waiting.append((checked_source(source, entry.name).path, checked_source(target, entry.name).path))
+                pending.append((checked_source(source, entry.name).path, checked_source(target, entry.name).path))
     erase.scratch(unpacked)

@@ -33,11 +33,11 @@ KEPT_TOLD_MAX = 100
 
 def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
     """Returns the files that the volume would keep although they differ in `tree`."""
-    before = _recorded_tree(data)
-    if before.digest == tree.digest or not data.is_dir():
+    last_tree = _recorded_tree(data)
+    if last_tree.digest == tree.digest or not data.is_dir():
         return []
     with opened_top(data) as root:
-        return _plan(root, before, tree).kept
+        return _plan(root, last_tree, tree).kept
 
 
 def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()) -> list[KeptFile]:
@@ -46,23 +46,23 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
     `mounted` lists the subpaths that tasks have mounted. They are never removed or replaced, or a later task would get
     a different file than the running ones. Raises VolumeFull or OSError.
     """
-    before = _recorded_tree(data)
-    if before.digest == digest:
+    last_tree = _recorded_tree(data)
+    if last_tree.digest == digest:
         return []
     try:
         with opened_top(data) as root, opened_top(files) as source:
             tree = ShippedTree(digest=digest, entries=read_all(source))
-            update = spare_paths(_plan(root, before, tree), read_at(root, mounted))
-            if not before.digest and is_empty(data):
-                top = tree.entries[0]
-                os.fchown(root, top.uid, top.gid)
-                os.fchmod(root, top.mode)
+            update = spare_paths(_plan(root, last_tree, tree), read_at(root, mounted))
+            if not last_tree.digest and is_empty(data):
+                root_entry = tree.entries[0]
+                os.fchown(root, root_entry.uid, root_entry.gid)
+                os.fchmod(root, root_entry.mode)
             if update.rewrite:
-                _record(data, while_rewriting(before, update.rewrite))
+                _record(data, while_rewriting(last_tree, update.rewrite))
             for entry in update.remove:
                 _remove(root, entry)
-            refused = [entry for entry in update.write if not _write(root, source, entry)]
-            refused += [entry for entry in update.rewrite if not _write(root, source, entry, in_place=True)]
+            blocked = [entry for entry in update.write if not _write(root, source, entry)]
+            blocked += [entry for entry in update.rewrite if not _write(root, source, entry, in_place=True)]
             changed = (*update.remove, *update.write)
             for folders in {(), *(tuple(split(entry.path)[0]) for entry in changed)}:
                 with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
@@ -72,7 +72,7 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise VolumeFull(data) from None
         raise
-    return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in refused]
+    return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in blocked]
 
 
 def begun_with(data: Path) -> ShippedTree:
@@ -85,9 +85,9 @@ def names_of(kept: Iterable[KeptFile]) -> str:
     return ", ".join(os.fsdecode(file.path) for file in list(kept)[:KEPT_TOLD_MAX])
 
 
-def _plan(root: int, before: ShippedTree, after: ShippedTree) -> Update:
-    old = entries_of(before)
-    new = entries_of(after)
+def _plan(root: int, old_tree: ShippedTree, new_tree: ShippedTree) -> Update:
+    old = entries_of(old_tree)
+    new = entries_of(new_tree)
     return plan_update(old, read_at(root, old.keys() | new.keys()), new)
 
 
@@ -111,7 +111,7 @@ def _remove(root: int, entry: ShippedEntry) -> None:
         if entry.kind != ShippedEntry.KIND_FOLDER:
             erase.unwritten_file(folder, name)
             return
-        with suppress(OSError):  # the app has something of its own in it
+        with suppress(OSError):  # the app has put its own files in the folder
             os.rmdir(name, dir_fd=folder)
 
 
@@ -123,9 +123,9 @@ def _write(root: int, source: int, entry: ShippedEntry, in_place: bool = False) 
             if entry.kind == ShippedEntry.KIND_FOLDER:
                 with suppress(FileExistsError):
                     os.mkdir(name, 0o700, dir_fd=folder)
-                with opened_folder(folder, [name]) as made:
-                    os.fchown(made, entry.uid, entry.gid)
-                    os.fchmod(made, entry.mode)
+                with opened_folder(folder, [name]) as new_folder:
+                    os.fchown(new_folder, entry.uid, entry.gid)
+                    os.fchmod(new_folder, entry.mode)
             elif entry.kind == ShippedEntry.KIND_LINK:
                 with temporary_name(folder, name) as temporary:
                     os.symlink(entry.content, temporary, dir_fd=folder)
@@ -142,26 +142,26 @@ def _write(root: int, source: int, entry: ShippedEntry, in_place: bool = False) 
 
 
 def _rewrite(source: int, folder: int, name: bytes, entry: ShippedEntry) -> None:
-    found = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+    path_descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
     try:
-        if not stat.S_ISREG(os.fstat(found).st_mode):
+        if not stat.S_ISREG(os.fstat(path_descriptor).st_mode):
             raise FileExistsError(name)
-        _copy(source, entry, os.open(f"/proc/self/fd/{found}", os.O_WRONLY | os.O_CLOEXEC))
+        _copy(source, entry, os.open(f"/proc/self/fd/{path_descriptor}", os.O_WRONLY | os.O_CLOEXEC))
     finally:
-        os.close(found)
+        os.close(path_descriptor)
 
 
 def _copy(source: int, entry: ShippedEntry, target: int) -> None:
     """Copies a file with its attributes to `target`, and closes that descriptor."""
     parents, name = split(entry.path)
     with os.fdopen(target, "wb") as copy, opened_folder(source, parents) as folder:
-        reading = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-        with os.fdopen(reading, "rb", buffering=0) as file:
+        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+        with os.fdopen(descriptor, "rb", buffering=0) as file:
             while data := file.read(CHUNK_BYTES):
                 copy.write(data)
             copy.truncate()
             os.fchown(target, entry.uid, entry.gid)
             os.fchmod(target, stat.S_IMODE(entry.mode))  # after chown, which clears setuid and setgid
-            info = os.fstat(reading)
+            info = os.fstat(descriptor)
             os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
             os.fsync(target)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 
 Entries = Mapping[bytes, ShippedEntry]
-_REWRITING = "rewriting"  # as the digest of a tree, and as the content of a file that may be half written
+_REWRITING = "rewriting"  # placeholder for a tree's digest, and for the content of a file that may be half written
 
 
 @dataclass
@@ -51,8 +51,8 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
             if current is not None and old is not None:
                 _remove(update, old, current)
             continue
-        kept = _write(update, old, current, new)
-        if kept and new.kind == ShippedEntry.KIND_FOLDER:
+        keeps_other = _write(update, old, current, new)
+        if keeps_other and new.kind == ShippedEntry.KIND_FOLDER:
             blocked.add(path)
     update.remove.sort(key=lambda entry: entry.path, reverse=True)
     return update
@@ -60,11 +60,11 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
 
 def spare_paths(update: Update, mounted: Collection[bytes]) -> Update:
     """Returns an update that neither removes nor replaces these existing paths or their parents."""
-    pinned = {*mounted, *(above for path in mounted for above in _parent_paths(path))}
-    staying = {entry.path for entry in update.remove} & pinned
-    result = Update([entry for entry in update.remove if entry.path not in staying], kept=[*update.kept])
+    pinned = {*mounted, *(parent for path in mounted for parent in _parent_paths(path))}
+    spared = {entry.path for entry in update.remove} & pinned
+    result = Update([entry for entry in update.remove if entry.path not in spared], kept=[*update.kept])
     for entry in update.write:
-        if entry.path in staying or (entry.path in pinned and entry.kind == ShippedEntry.KIND_LINK):
+        if entry.path in spared or (entry.path in pinned and entry.kind == ShippedEntry.KIND_LINK):
             result.kept.append(KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED))
         elif entry.path in pinned and entry.kind == ShippedEntry.KIND_FILE:
             result.rewrite.append(entry)
@@ -79,44 +79,46 @@ def while_rewriting(before: ShippedTree, files: Iterable[ShippedEntry]) -> Shipp
     return ShippedTree(digest=_REWRITING, entries=[marked.get(entry.path, entry) for entry in before.entries])
 
 
-def _remove(update: Update, old: ShippedEntry, here: ShippedEntry) -> None:
-    if same_content(old, here):
+def _remove(update: Update, old: ShippedEntry, current: ShippedEntry) -> None:
+    if same_content(old, current):
         update.remove.append(old)
     else:
         update.kept.append(KeptFile(path=old.path, reason=KeptFile.REASON_REMOVED_BY_PROJECT))
 
 
-def _write(update: Update, old: ShippedEntry | None, here: ShippedEntry | None, new: ShippedEntry) -> bool:
+def _write(update: Update, old: ShippedEntry | None, current: ShippedEntry | None, new: ShippedEntry) -> bool:
     """Plans the write of one path. Returns whether the volume keeps something other than the project's version."""
-    if here is not None and same_content(here, new):
-        if old is not None and here.mode == old.mode != new.mode:
-            update.write.append(with_attributes(new, here, new.mode))
+    if current is not None and same_content(current, new):
+        if old is not None and current.mode == old.mode != new.mode:
+            update.write.append(with_attributes(new, current, new.mode))
         return False
-    if old is None and here is None:
+    if old is None and current is None:
         update.write.append(new)
         return False
-    if old is not None and here is not None and same_content(old, here):
+    if old is not None and current is not None and same_content(old, current):
         if old.kind != new.kind:
             update.remove.append(old)
             update.write.append(new)
         else:
-            update.write.append(with_attributes(new, here, new.mode if here.mode == old.mode else here.mode))
+            update.write.append(with_attributes(new, current, new.mode if current.mode == old.mode else current.mode))
         return False
     if old is None or not same_content(old, new):
         reason = KeptFile.REASON_ADDED if old is None else KeptFile.REASON_CHANGED
-        reason = KeptFile.REASON_REMOVED_BY_APP if here is None else reason
+        reason = KeptFile.REASON_REMOVED_BY_APP if current is None else reason
         update.kept.append(KeptFile(path=new.path, reason=reason))
     return True
 
 
-def same_content(one: ShippedEntry, other: ShippedEntry) -> bool:
+def same_content(first: ShippedEntry, second: ShippedEntry) -> bool:
     """Compares only kind and content, because apps change the owners of files when they start."""
-    return one.kind == other.kind and one.content == other.content
+    return first.kind == second.kind and first.content == second.content
 
 
-def with_attributes(entry: ShippedEntry, here: ShippedEntry, mode: int) -> ShippedEntry:
-    """Returns `entry` with the owner of `here` and this mode."""
-    return ShippedEntry(path=entry.path, kind=entry.kind, content=entry.content, mode=mode, uid=here.uid, gid=here.gid)
+def with_attributes(entry: ShippedEntry, current: ShippedEntry, mode: int) -> ShippedEntry:
+    """Returns `entry` with the owner of `current` and this mode."""
+    return ShippedEntry(
+        path=entry.path, kind=entry.kind, content=entry.content, mode=mode, uid=current.uid, gid=current.gid
+    )
 
 
 def _parent_paths(path: bytes) -> Iterable[bytes]:

@@ -34,32 +34,36 @@ class Terms(NamedTuple):
 
     claim: int
     lease_s: float
-    successors: list[Successor] | None  # None: any host could take over
+    successors: list[Successor] | None  # None if any host could take over
 
 
 @dataclass
 class Hold:
+    """Records the mounts, tasks and lease of one volume on this host."""
+
     mounts: list[str] = field(default_factory=list)
     tasks: list[str] = field(default_factory=list)
-    until_s: float | None = None  # by `clock.boot_s`; None: it has no lease
+    until_s: float | None = None  # when the lease ends, by `clock.boot_s`; None if there is no lease
     terms: Terms | None = None  # None below feature level 5
 
     def leased(self, claim: int, now_s: float) -> bool:
-        """Returns whether a lease is running that was granted for this claim."""
+        """Returns whether a lease for this claim is still valid."""
         return now_s < (self.until_s or 0) and (self.terms is None or self.terms.claim == claim)
 
     def covers(self, node_id: str) -> bool:
-        """Returns whether that host would wait for the lease's end before it takes over.
+        """Returns whether that host would wait for the lease to end before taking over.
 
-        Only then may it get the data.
+        Only such a host may receive the volume's data.
         """
         successors = self.terms.successors if self.terms is not None else None
         return successors is None or any(successor.node_id == node_id for successor in successors)
 
 
 class Fencing(NamedTuple):
+    """Describes an action of the fence."""
+
     at_s: float  # by `clock.boot_s`
-    tasks: list[str]  # that it has killed, if they were running
+    tasks: list[str]  # the tasks that the fence killed, if they were running
 
 
 class Holds(dict[str, Hold]):
@@ -75,16 +79,16 @@ class Holds(dict[str, Hold]):
         self.lock = threading.RLock()
         self._fence = [sys.executable, "-I", "-S", fence.__file__, str(folder), cgroup_parent, watchdog]
         self._detaching = detaching
-        self._starting = trio.Lock()
+        self._start_lock = trio.Lock()
         with contextlib.suppress(FileNotFoundError):
             self.update({name: _read(hold) for name, hold in json.loads((folder / fence.HOLDS).read_text()).items()})
 
     def save(self) -> None:
         with self.lock:
             self.folder.mkdir(mode=0o700, exist_ok=True)
-            fresh = self.folder / ".new"
-            fresh.write_text(json.dumps({name: _serialise_hold(hold) for name, hold in self.copy().items()}))
-            fresh.replace(self.folder / fence.HOLDS)
+            temporary = self.folder / ".new"
+            temporary.write_text(json.dumps({name: _serialise_hold(hold) for name, hold in self.copy().items()}))
+            temporary.replace(self.folder / fence.HOLDS)
 
     def leases(self) -> dict[str, tuple[float | None, Terms | None]]:
         return {name: (hold.until_s, hold.terms) for name, hold in self.copy().items()}
@@ -104,12 +108,12 @@ class Holds(dict[str, Hold]):
 
     async def arm(self) -> None:
         """Starts the fence if necessary, and waits until it is armed. Raises StorageFailure."""
-        async with self._starting:
+        async with self._start_lock:
             if self._armed():
                 return
             with trio.move_on_after(START_S_MAX):
                 await self._start_fence()
-                while not self._armed():  # noqa: ASYNC110 nothing tells of a lock
+                while not self._armed():  # noqa: ASYNC110 there is no event for a file lock
                     await trio.sleep(0.01)
                 return
         raise StorageFailure("the fence does not start; the host's journal says why")
@@ -139,8 +143,9 @@ def _serialise_hold(hold: Hold) -> dict[str, Any]:
     return {key: value for key, value in vars(hold).items() if key != "terms" or value is not None}
 
 
-def _read(written: dict[str, Any]) -> Hold:
-    hold = Hold(**written)
+def _read(saved: dict[str, Any]) -> Hold:
+    """Parses a hold from holds.json."""
+    hold = Hold(**saved)
     if hold.terms is not None:
         claim, lease_s, successors = hold.terms
         hold.terms = Terms(claim, lease_s, successors and [Successor(*fields) for fields in successors])

@@ -21,11 +21,11 @@ class InitialFiles:
     source: str = ""  # the digest of the image or the project's files
     count: int = 0
     fingerprint: int = 0
-    has_files: bool = False  # and not only folders
+    has_files: bool = False  # False if there are only folders
 
 
 def note(data: Path, source: str) -> None:
-    """Records the present files. Without the record, the volume counts as written."""
+    """Records the volume's current files. A volume without this record counts as written."""
     with contextlib.suppress(OSError):
         if (initial := _observe(data, source, MEASURED_FILES_MAX)).count:
             durable.write(data.with_name(RECORD), json.dumps(asdict(initial)).encode())

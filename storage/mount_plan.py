@@ -17,14 +17,14 @@ from storage.errors import InvalidMount
 class VolumeNeed:
     """Requests a volume by its name in the app.
 
-    An empty name means an anonymous one, which the slot's next task gets.
+    An empty name means an anonymous volume, which the next task in the same slot inherits.
     """
 
     name: str
     target: str
     read_only: bool = False
     no_copy: bool = False  # do not fill it from the image
-    subpath: str = ""  # within it; empty: all of it
+    subpath: str = ""  # path within the volume; empty mounts all of it
     make_subpath: bool = False  # create a missing subpath as a folder
     digest: str = ""  # of the project files that initialise and update it
 
@@ -37,16 +37,16 @@ class BindNeed:
     target: str
     read_only: bool = False
     create: bool = False  # create a missing source as a folder
-    propagation: str = ""  # of mount(8): "rslave"; empty: none
+    propagation: str = ""  # as in mount(8), such as "rslave"; empty means none
 
 
 @dataclass(frozen=True)
 class TmpfsNeed:
     target: str
-    size_bytes: int = 0  # 0: the runtime's default
-    mode: int = 0  # 0: the runtime's default
+    size_bytes: int = 0  # 0 means the runtime's default
+    mode: int = 0  # 0 means the runtime's default
     read_only: bool = False
-    options: tuple[str, ...] = ()  # further ones of mount(8)
+    options: tuple[str, ...] = ()  # additional mount(8) options
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class RemoteNeed:
     source: str
     target: str
     file_system: str
-    options: tuple[str, ...] = ()  # of mount(8)
+    options: tuple[str, ...] = ()  # mount(8) options
     read_only: bool = False
 
 
@@ -65,7 +65,7 @@ class ShippedNeed:
     """Requests project files: the host's shared copy if read-only, otherwise a private copy for the task."""
 
     digest: str
-    file: str  # the single one that is mounted; empty: a folder
+    file: str  # the name of the single file to mount; empty mounts a folder
     target: str
     read_only: bool = False
 
@@ -74,11 +74,11 @@ Need = VolumeNeed | BindNeed | TmpfsNeed | RemoteNeed | ShippedNeed
 
 
 def plan(mounts: Iterable[Mount], image_volumes: Iterable[str] = ()) -> list[Need]:
-    """Returns what a task needs, outer targets before inner ones.
+    """Returns what a task's mounts need, with outer targets before inner ones.
 
-    `image_volumes`: paths that the image declares as volumes; each that no mount covers becomes an
-    anonymous volume, as in Docker. Raises InvalidMount where a target is not an absolute path below /, is
-    named twice, or a source is missing or of the wrong form.
+    `image_volumes` are the paths that the image declares as volumes. As in Docker, each one that no mount covers
+    becomes an anonymous volume. Raises InvalidMount if a target is not an absolute path below / or appears twice, or if
+    a source is missing or malformed.
     """
     needs: dict[str, Need] = {}
     for mount in mounts:

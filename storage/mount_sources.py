@@ -20,7 +20,7 @@ _KINDS = {stat.S_IFDIR: "a folder", stat.S_IFREG: "a regular file", stat.S_IFLNK
 def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSource:
     """Checks that `names` leads from the host's `trusted` folder to a folder or, with `file`, a regular file. Blocking.
 
-    No link is followed below `trusted`. The runtime compares device and inode with what the container has got.
+    No link is followed below `trusted`. The runtime later compares the device and inode with the container's mount.
     Raises NotFound, InvalidMount, OSError.
     """
     path = trusted
@@ -31,9 +31,11 @@ def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSou
             path /= name
             with opened_folder(top, [*map(os.fsencode, names[:count])]) as folder:
                 info = os.stat(name, dir_fd=folder, follow_symlinks=False)
-            wanted = stat.S_IFREG if file and count == len(names) - 1 else stat.S_IFDIR
-            if (found := stat.S_IFMT(info.st_mode)) != wanted:
-                raise InvalidMount(f"{path} must be {_KINDS[wanted]}, but is {_KINDS.get(found, 'a special file')}")
+            expected_kind = stat.S_IFREG if file and count == len(names) - 1 else stat.S_IFDIR
+            if (kind := stat.S_IFMT(info.st_mode)) != expected_kind:
+                raise InvalidMount(
+                    f"{path} must be {_KINDS[expected_kind]}, but is {_KINDS.get(kind, 'a special file')}"
+                )
     except FileNotFoundError:
         raise NotFound(f"{path} is missing") from None
     finally:

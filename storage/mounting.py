@@ -45,8 +45,8 @@ def mount(source: str, target: Path, file_system: str, options: str = "", flags:
     target.mkdir(mode=0o700, exist_ok=True)
     if _libc.mount(source.encode(), bytes(target), file_system.encode(), ctypes.c_ulong(flags), options.encode()):
         code = ctypes.get_errno()
-        why = f"this host's kernel has no {file_system}" if code == errno.ENODEV else os.strerror(code)
-        raise StorageFailure(f"it cannot be mounted: {why}")
+        reason = f"this host's kernel has no {file_system}" if code == errno.ENODEV else os.strerror(code)
+        raise StorageFailure(f"it cannot be mounted: {reason}")
 
 
 async def unmount(target: Path) -> None:
@@ -58,7 +58,8 @@ async def unmount(target: Path) -> None:
         try:
             target.rmdir()
         except OSError as error:
-            if error.errno == errno.ENOTEMPTY:  # written after the fence's unmount; it must not keep the volume here
+            # Files written after the fence's unmount must not keep the volume on this host.
+            if error.errno == errno.ENOTEMPTY:
                 target.rename(target.with_name(f".left-{time.time_ns()}"))
             elif error.errno != errno.ENOENT:
                 raise
@@ -86,7 +87,7 @@ def mount_image(
                     device = stack.enter_context(Path(name).open("r+b", 0))
                     fcntl.ioctl(device, _LOOP_CONFIGURE, _LOOP_CONFIG.pack(file, 512, _AUTOCLEAR | _DIRECT_IO))
                 except OSError as error:
-                    if error.errno in (errno.EBUSY, errno.ENXIO):  # another program was quicker
+                    if error.errno in (errno.EBUSY, errno.ENXIO):  # another program took the device first
                         continue
                     raise
                 with around(name):
@@ -96,14 +97,15 @@ def mount_image(
 
 
 async def mount_attached(image: Path, target: Path, file_system: str, options: str) -> bool:
-    """Mounts the image's existing loop device, so that no second file system arises. Returns False if it has none.
+    """Mounts the image's existing loop device, so that the file system never has two instances.
 
-    An open file keeps the device, and so does a freeze whose program was killed.
+    Returns False if the image has no loop device. An open file keeps the device alive after an unmount, and so does a
+    freeze whose program was killed.
     """
     name = (await run(["losetup", "--noheadings", "--output=NAME", "--associated", image])).strip()
 
     def blocking() -> bool:
-        with Path(name).open("rb", 0) as device:  # from now on it cannot become another image's
+        with Path(name).open("rb", 0) as device:  # while open, the device cannot be reassigned to another image
             status = fcntl.ioctl(device, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size))
             file = image.stat()
             if _LOOP_INFO.unpack(status) != (file.st_dev, file.st_ino):
@@ -119,9 +121,11 @@ async def mount_attached(image: Path, target: Path, file_system: str, options: s
 
 def device_at(target: Path) -> str:
     """Returns the device mounted at `target`, or an empty string. Blocking."""
-    place = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % found[0][0], bytes(target.parent.resolve() / target.name))
+    mount_point = re.sub(
+        rb"[ \t\n\\]", lambda match: b"\\%03o" % match[0][0], bytes(target.parent.resolve() / target.name)
+    )
     lines = (line.split(b" ") for line in Path("/proc/self/mounts").read_bytes().splitlines())
-    return next((os.fsdecode(fields[0]) for fields in reversed([*lines]) if fields[1] == place), "")
+    return next((os.fsdecode(fields[0]) for fields in reversed([*lines]) if fields[1] == mount_point), "")
 
 
 def allow_discards(target: Path, allowed: bool) -> None:
@@ -184,5 +188,5 @@ async def run(command: Command, codes: Sequence[int] = (0,)) -> str:
     """Runs a program and returns its output. It cannot be cancelled, or a file system could be left half changed."""
     with trio.CancelScope(shield=True):
         async with running(command, codes) as stream:
-            printed = b"".join([data async for data in stream])
-    return printed.decode(errors="replace")
+            output = b"".join([data async for data in stream])
+    return output.decode(errors="replace")

@@ -19,10 +19,12 @@ FREE_STEPS = 64  # free space is reported in steps of 1/64 of the disk, so that 
 
 @dataclass(frozen=True)
 class PoolPlace:
+    """Holds the configured location and size of a pool."""
+
     name: str
     path: Path
     classes: tuple[str, ...] = ()
-    size_bytes: int = 0  # 0: all of its disk
+    size_bytes: int = 0  # 0 means the whole disk
 
 
 def describe(place: PoolPlace) -> Pool:

@@ -28,15 +28,15 @@ LINKS_MAX = 16
 FILLING = ".data.filling"  # beside the volume's folder: the copy in progress
 FILLED = ".data.filled"  # the complete copy
 _locks: weakref.WeakValueDictionary[Path, threading.Lock] = weakref.WeakValueDictionary()
-_finding_lock = threading.Lock()
+_locks_guard = threading.Lock()
 
 
 def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
-    """Copies the image's folder `inside` into an empty volume, and returns whether it did.
+    """Copies the folder `inside` of the image into an empty volume, and returns whether it did.
 
-    Owners, modes, times, links, holes and attributes are kept, and the volume's own folder gets those of the
-    image's. That folder is never replaced, because a running task may have mounted it: the copy is made beside it,
-    and its entries move in when it is complete. Raises VolumeFull or OSError, and then the volume stays empty.
+    Preserves owners, modes, times, links, holes and attributes, including those of the folder itself. The volume's
+    folder is never replaced, because a running task may have mounted it. The copy is made beside it, and the entries
+    are moved in once it is complete. Raises VolumeFull or OSError, in which case the volume stays empty.
     """
     source = _in_root(image_root, inside)
     filling = volume_path.with_name(FILLING)
@@ -67,7 +67,7 @@ def finish(volume_path: Path) -> None:
 
 
 def _lock_of(volume_path: Path) -> threading.Lock:
-    with _finding_lock:
+    with _locks_guard:
         return _locks.setdefault(volume_path, threading.Lock())
 
 
@@ -80,7 +80,7 @@ def _move_in(volume_path: Path) -> None:
             os.fchown(target, info.st_uid, info.st_gid)
             shutil.copystat(f"/proc/self/fd/{source}", f"/proc/self/fd/{target}")
             for name in map(os.fsencode, os.listdir(source)):  # noqa: PTH208 a descriptor
-                with contextlib.suppress(FileExistsError):  # what a task has written stays
+                with contextlib.suppress(FileExistsError):  # keep whatever a task has written under this name
                     if not rename_with(RENAME_NOREPLACE, source, name, target, name) and not _has(target, name):
                         os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
             os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
@@ -95,28 +95,28 @@ def _has(folder: int, name: bytes) -> bool:
 
 def _in_root(root: Path, inside: str) -> Path | None:
     """Resolves a folder's path as if `root` were /. Returns None if there is no such folder."""
-    done: list[str] = []
+    resolved: list[str] = []
     pending = inside.split("/")
     links = 0
     while pending:
-        part = pending.pop(0)
-        if part in ("", "."):
+        component = pending.pop(0)
+        if component in ("", "."):
             continue
-        if part == "..":
-            done = done[:-1]
+        if component == "..":
+            resolved = resolved[:-1]
             continue
-        here = root.joinpath(*done, part)
-        if here.is_symlink():
+        candidate = root.joinpath(*resolved, component)
+        if candidate.is_symlink():
             links += 1
             if links > LINKS_MAX:
                 return None
-            target = str(here.readlink())
-            done = [] if target.startswith("/") else done
+            target = str(candidate.readlink())
+            resolved = [] if target.startswith("/") else resolved
             pending = target.split("/") + pending
         else:
-            done.append(part)
-    found = root.joinpath(*done)
-    return found if found.is_dir() else None
+            resolved.append(component)
+    path = root.joinpath(*resolved)
+    return path if path.is_dir() else None
 
 
 def _copy_folder(source: Path, target: Path) -> None:

@@ -33,30 +33,33 @@ _SETTING = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'(/[^']*)')?", re.ASCII)  # the na
 
 @dataclass(frozen=True)
 class HeldSettings:
-    """Lists the folders whose settings are held back, and those that the backup has with all their data."""
+    """Lists the `folders` whose settings are held back, and the `whole` ones, which the backup has with all data."""
 
     folders: list[PurePosixPath]
     whole: list[PurePosixPath]
 
 
 def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
-    """Takes the folders that have only settings out of the restored files at `top`. `is_postgres`: PostgreSQL is known
-    to load the dump."""
-    found = postgres_folders(top)
-    if is_postgres and not found and all(map(_is_leftover, top.iterdir())):
-        (held := top.with_name(_LEFTOVERS)).mkdir()
+    """Moves PostgreSQL folders that contain only settings out of the restored files at `top`.
+
+    Set `is_postgres` if the server that will load the dump is known to be PostgreSQL.
+    """
+    server_folders = postgres_folders(top)
+    if is_postgres and not server_folders and all(map(_is_leftover, top.iterdir())):
+        (saved_folder := top.with_name(_LEFTOVERS)).mkdir()
         for path in [*top.iterdir()]:
-            path.rename(held / path.name)
-    whole = [path for path in found if os.path.lexists(top / path / "global")]
-    folders = [path for path in found if path not in whole]
+            path.rename(saved_folder / path.name)
+    whole = [path for path in server_folders if os.path.lexists(top / path / "global")]
+    folders = [path for path in server_folders if path not in whole]
     for number, folder in enumerate(folders):
-        (held := _saved_settings_path(top, number)).mkdir()
+        (saved_folder := _saved_settings_path(top, number)).mkdir()
         for path in [*(top / folder).iterdir()]:
-            path.rename(held / path.name)
+            path.rename(saved_folder / path.name)
         if folder.parts:  # some images initialise only a folder that does not exist
             (top / folder).rmdir()
-        if folder.parent.name and folder.parent.name == _read(held / _VERSION).strip():
-            with contextlib.suppress(OSError):  # of 18/docker; it would keep another image from initialising the top
+        if folder.parent.name and folder.parent.name == _read(saved_folder / _VERSION).strip():
+            # Remove the "18" of 18/docker too, or another image could not initialise the top folder.
+            with contextlib.suppress(OSError):
                 (top / folder.parent).rmdir()
     return HeldSettings(folders, whole)
 
@@ -64,26 +67,26 @@ def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
 def put_back(top: Path, settings: HeldSettings) -> list[str]:
     """Replaces the server's new settings with the held ones. Returns a warning if some could not be put back."""
     created = [path for path in postgres_folders(top) if path not in settings.whole]
-    left_out = list[str]()
+    skipped = list[str]()
     for number, folder in enumerate(settings.folders):
-        held = _saved_settings_path(top, number)
+        saved_folder = _saved_settings_path(top, number)
         target = created[0] if len(created) == len(settings.folders) == 1 else folder
-        names = sorted({path.name for path in held.iterdir()} - {_VERSION})
+        names = sorted({path.name for path in saved_folder.iterdir()} - {_VERSION})
         if target not in created:
-            left_out += (str(folder / name) for name in names)
+            skipped += (str(folder / name) for name in names)
             continue
-        upgraded = _read(held / _VERSION) != _read(top / target / _VERSION)
+        upgraded = _read(saved_folder / _VERSION) != _read(top / target / _VERSION)
         if upgraded or target != folder:
-            known = {*_LISTED.findall(_read(top / target / _MAIN).lower())} if upgraded else set()
-            left_out += _adapt(held, names, known)
-        left_out += _move(held, names, top, target)
-    if (held := top.with_name(_LEFTOVERS)).exists():
-        missing = [path for path in held.iterdir() if not os.path.lexists(top / path.name)]
+            supported_names = {*_LISTED.findall(_read(top / target / _MAIN).lower())} if upgraded else set()
+            skipped += _adapt(saved_folder, names, supported_names)
+        skipped += _move(saved_folder, names, top, target)
+    if (saved_folder := top.with_name(_LEFTOVERS)).exists():
+        missing = [path for path in saved_folder.iterdir() if not os.path.lexists(top / path.name)]
         for path in missing:
             path.rename(top / path.name)
-    shown = ["".join(filter(str.isprintable, item[:NAME_CHARACTERS_MAX])) for item in left_out]
+    printable_names = ["".join(filter(str.isprintable, item[:NAME_CHARACTERS_MAX])) for item in skipped]
     warning = "these settings do not fit the server's present version or folder, and were not put back"
-    return [f"{warning}: {names_text(shown, 'settings', SHOWN_MAX)}"] if shown else []
+    return [f"{warning}: {names_text(printable_names, 'settings', SHOWN_MAX)}"] if printable_names else []
 
 
 def _is_leftover(path: Path) -> bool:
@@ -94,10 +97,13 @@ def _is_leftover(path: Path) -> bool:
     return path.name.startswith(".") or (not path.is_symlink() and path.is_dir() and is_empty(path))
 
 
-def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterator[str]:
-    """Comments out and yields the parameters that would keep the new server from starting. `known` are those of its
-    version; empty: all. Paths of the held files become relative, so that they lead into the new folder."""
-    for file in _files_below(held):
+def _adapt(saved_folder: Path, names: Collection[str], supported_names: Collection[str]) -> Iterator[str]:
+    """Comments out the parameters that would keep the new server from starting, and yields their names.
+
+    `supported_names` are the parameters of the new version, or empty to accept all. Paths to the held-back files are
+    made relative, so that they point into the new folder.
+    """
+    for file in _files_below(saved_folder):
         if file.suffix != ".conf" or file.name in _RULES:
             continue
         lines = (text := _read(file)).split("\n")
@@ -106,29 +112,33 @@ def _adapt(held: Path, names: Collection[str], known: Collection[str]) -> Iterat
                 continue
             name = setting[1].lower()
             path = PurePosixPath(setting[2] or "")
-            own = next((at for at, part in enumerate(path.parts) if part in names), 0)
-            is_known = not known or name in known or "." in name  # a server accepts any parameter of an extension
+            start = next((position for position, component in enumerate(path.parts) if component in names), 0)
+            # A server accepts any parameter of an extension, whose name has a dot.
+            is_known = not supported_names or name in supported_names or "." in name
             if name in _LOCATIONS or not is_known:
                 lines[index] = f"#{line}"
-                yield f"{name} in {file.relative_to(held)}"
-            elif own and os.path.lexists(held.joinpath(*path.parts[own:])):
-                lines[index] = line.replace(setting[2], "/".join(path.parts[own:]), 1)
+                yield f"{name} in {file.relative_to(saved_folder)}"
+            elif start and os.path.lexists(saved_folder.joinpath(*path.parts[start:])):
+                lines[index] = line.replace(setting[2], "/".join(path.parts[start:]), 1)
         if "\n".join(lines) != text:
             file.write_bytes("\n".join(lines).encode("latin-1"))
 
 
-def _move(held: Path, names: Collection[str], top: Path, folder: PurePosixPath) -> Iterator[str]:
-    """Moves the files to the server, whose user may have changed with the image. Yields those that do not fit."""
+def _move(saved_folder: Path, names: Collection[str], top: Path, folder: PurePosixPath) -> Iterator[str]:
+    """Moves the files into the server's folder, and yields the names of those that cannot be moved.
+
+    Updates their owner, since the server's user may have changed with the image.
+    """
     with opened_top(top) as root, opened_folder(root, [*map(os.fsencode, folder.parts)]) as target:
-        old = (held / _VERSION).lstat()
+        old = (saved_folder / _VERSION).lstat()
         new = os.lstat(_VERSION, dir_fd=target)
         if old.st_uid != new.st_uid:
-            for path in _files_below(held):
+            for path in _files_below(saved_folder):
                 if path.lstat().st_uid == old.st_uid:
                     os.lchown(path, new.st_uid, new.st_gid)
         for name in names:
             try:
-                os.rename(held / name, name, dst_dir_fd=target)
+                os.rename(saved_folder / name, name, dst_dir_fd=target)
             except OSError:
                 yield name
 

@@ -28,7 +28,7 @@ from storage.mount_sources import checked_folder
 from storage.trees import read_all
 
 _DIGEST = re.compile(r"sha256:([0-9a-f]{64})")
-_FRESH = ".new-"
+_TEMPORARY_PREFIX = ".new-"
 CHANGED_SHOWN_MAX = 5
 
 
@@ -58,16 +58,16 @@ class ProjectFiles:
         path = self.path(digest, owner)
         if path.is_dir():
             return path
-        place = path.parent
-        fresh = place.with_name(f"{_FRESH}{secrets.token_hex(8)}")
+        owner_folder = path.parent
+        temporary = owner_folder.with_name(f"{_TEMPORARY_PREFIX}{secrets.token_hex(8)}")
         durable.make_folder(self._folder, 0o700)
-        durable.make_folder(fresh, 0o700)
+        durable.make_folder(temporary, 0o700)
         try:
-            _unpack(layer, fresh, owner)
-            checked_folder(fresh / TOP)
-            _set_times(fresh / TOP, unix_ms)
-            if not place.exists():
-                durable.replace(fresh, place)
+            _unpack(layer, temporary, owner)
+            checked_folder(temporary / TOP)
+            _set_times(temporary / TOP, unix_ms)
+            if not owner_folder.exists():
+                durable.replace(temporary, owner_folder)
         except (CopyRefused, InvalidMount, NotFound) as error:
             raise InvalidMount(f"the files {digest} cannot be unpacked: {error}") from error
         except OSError as error:
@@ -75,20 +75,20 @@ class ProjectFiles:
                 raise NoSpace(f"the disk below {self._folder} is full") from None
             raise
         finally:
-            shutil.rmtree(fresh, ignore_errors=True)
+            shutil.rmtree(temporary, ignore_errors=True)
         return path
 
     def keep_only(self, digests: Collection[str]) -> None:
-        """Removes what no task here mounts any more."""
-        kept = {digest.removeprefix("sha256:") for digest in digests}
+        """Removes the files of all digests except these, which tasks on this host still mount."""
+        names_in_use = {digest.removeprefix("sha256:") for digest in digests}
         if not self._folder.is_dir():
             return
         for entry in self._folder.iterdir():
-            if entry.name not in kept:
-                gone = entry.with_name(f"{_FRESH}{secrets.token_hex(8)}")
-                with suppress(OSError):  # a half-removed folder must not pass for the files
-                    durable.rename(entry, gone)
-                shutil.rmtree(gone if gone.exists() else entry, ignore_errors=True)
+            if entry.name not in names_in_use:
+                renamed = entry.with_name(f"{_TEMPORARY_PREFIX}{secrets.token_hex(8)}")
+                with suppress(OSError):  # a half-removed folder must not be mistaken for a complete one
+                    durable.rename(entry, renamed)
+                shutil.rmtree(renamed if renamed.exists() else entry, ignore_errors=True)
 
 
 def changed_names(files: Path, copy: Path) -> list[str]:
@@ -109,14 +109,14 @@ def _contents(folder: Path) -> dict[bytes, tuple[ShippedEntry.Kind.ValueType, by
 def _unpack(layer: IO[bytes], folder: Path, owner: Owner) -> None:
     root = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
-    def opened(parts: Sequence[str]) -> int:
+    def open_subfolder(parts: Sequence[str]) -> int:
         return open_folder(root, [os.fsencode(part) for part in parts])
 
     def owner_of(uid: int, gid: int) -> tuple[int, int]:
         return owner.uid if uid == OWNER_ID else uid, owner.gid if gid == OWNER_ID else gid
 
     try:
-        Unpacking(opened, owner_of, keep_special_bits=True).unpack(layer, None, "")
+        Unpacking(open_subfolder, owner_of, keep_special_bits=True).unpack(layer, None, "")
     finally:
         os.close(root)
 
@@ -124,7 +124,7 @@ def _unpack(layer: IO[bytes], folder: Path, owner: Owner) -> None:
 def _set_times(top: Path, unix_ms: int) -> None:
     """Sets the timestamps of a tree, children before their parents."""
     times = (unix_ms * 1_000_000, unix_ms * 1_000_000)
-    for here, folders, files in os.walk(top, topdown=False):
+    for parent, folders, files in os.walk(top, topdown=False):
         for name in (*files, *folders):
-            os.utime(Path(here, name), ns=times, follow_symlinks=False)
+            os.utime(Path(parent, name), ns=times, follow_symlinks=False)
     os.utime(top, ns=times)

@@ -17,7 +17,7 @@ from storage.mount_plan import RemoteNeed
 from storage.mounting import mount
 
 GLUSTER_S_MAX = 25.0
-GLUSTER_LOG = "/var/log/glusterfs/fairway.log"  # the client's package rotates what is in this folder
+GLUSTER_LOG = "/var/log/glusterfs/fairway.log"  # the client's package rotates the logs in this folder
 _FUSE = Path("/dev/fuse")
 _MNT_DETACH = 0x2  # <sys/mount.h>
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -55,13 +55,13 @@ def unmount_remotes(folder: Path, task_id: str) -> None:
 
     Safe to repeat. It never deletes files, and keeps folders that are still mounted.
     """
-    own = folder / task_id
-    if not own.is_dir():
+    task_folder = folder / task_id
+    if not task_folder.is_dir():
         return
-    for path in own.iterdir():
+    for path in task_folder.iterdir():
         _detach(path)
     with contextlib.suppress(OSError):
-        own.rmdir()
+        task_folder.rmdir()
 
 
 def _detach(path: Path) -> None:
@@ -77,7 +77,7 @@ def _mount_in_kernel(file_system: str, source: str, path: Path, options: list[st
         options = [option for option in options if option != "guest"]
         if not any(option.startswith(("user=", "username=")) for option in options):
             options.append("username=")
-    text = ",".join(option.replace(",", ",,") for option in options)  # how SMB takes a comma in a password
+    text = ",".join(option.replace(",", ",,") for option in options)  # SMB escapes a comma in a password as ",,"
     try:
         mount(source, path, file_system, text, sum(FLAGS[flag] for flag in flags))
     except StorageFailure as error:
@@ -88,12 +88,12 @@ def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]
     """Starts the Gluster client, which goes into the background once the volume answers and exits on unmount."""
     if not _FUSE.exists():
         raise StorageFailure(f"this host's kernel has no FUSE: {_FUSE} is missing")
-    [(server, _)], inner = split_source(GLUSTER, source)
-    volume, _, below = inner.lstrip("/").partition("/")
+    [(server, _)], remote_path = split_source(GLUSTER, source)
+    volume, _, subfolder = remote_path.lstrip("/").partition("/")
     arguments = [
         *(f"volfile-server={host}" for host in dict.fromkeys([server, *servers_in(options, (GLUSTER_BACKUPS,))])),
         f"volfile-id={volume}",
-        *([f"subdir-mount=/{below}"] if below else []),
+        *([f"subdir-mount=/{subfolder}"] if subfolder else []),
         *(option for option in options if not option.startswith(GLUSTER_BACKUPS)),
         f"fuse-mountopts={','.join(flags)}",
         f"log-file={GLUSTER_LOG}",
@@ -102,12 +102,12 @@ def _mount_gluster(source: str, path: Path, options: list[str], flags: list[str]
     command = [GLUSTER, *(f"--{argument}" for argument in arguments), str(path)]
     null = subprocess.DEVNULL
     try:
-        done = subprocess.run(command, stdin=null, stdout=null, stderr=null, timeout=GLUSTER_S_MAX, check=False)
+        result = subprocess.run(command, stdin=null, stdout=null, stderr=null, timeout=GLUSTER_S_MAX, check=False)
     except FileNotFoundError:
         raise StorageFailure("this host has no Gluster client; install glusterfs-client") from None
     except subprocess.TimeoutExpired:
         raise StorageFailure(f"it did not answer within {GLUSTER_S_MAX:.0f} s") from None
-    if done.returncode or not os.path.ismount(path):
+    if result.returncode or not os.path.ismount(path):
         raise StorageFailure(f"it cannot be mounted; {GLUSTER_LOG} on this host says why")
 
 
@@ -127,17 +127,17 @@ def _resolve_host_names(file_system: str, source: str, options: list[str]) -> tu
 def _ceph_source(source: str) -> str:
     """Resolves the monitors' names in a Ceph source. At least one must resolve."""
     monitors, path = split_source(CEPH, source)
-    known = []
-    unknown = []
+    addresses = []
+    errors = []
     for name, port in monitors:
         try:
             address = _address(name)
-            known.append((f"[{address}]" if ":" in address else address) + port)
+            addresses.append((f"[{address}]" if ":" in address else address) + port)
         except NotFound as error:
-            unknown.append(error)
-    if not known:
-        raise unknown[0]
-    return f"{','.join(known)}:{path}"
+            errors.append(error)
+    if not addresses:
+        raise errors[0]
+    return f"{','.join(addresses)}:{path}"
 
 
 def _address(name: str) -> str:

@@ -1,6 +1,7 @@
 """Manages a volume's data on one host, as the primary or as a copy. POOL/ID/claim.json says which.
 
-Data that tasks may have written and that no other host is known to have are never overwritten.
+Data that tasks may have written are never overwritten unless another host is known to have them. A *point* is a named,
+immutable state of the volume. A *claim* is the cluster's numbered grant of the volume to one host.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from storage.volumes import LocalVolume, describe_folder, read_description
 log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
-STORAGE = "storage.pb"  # its driver and options, which a restored backup may not know
+STORAGE = "storage.pb"  # the volume's driver and options, which a restored backup may not know
 COPY_PREFIX = "copy-"  # for points that are not snapshots
 FULL_BYTES = 4 << 20  # a file system with less free space counts as full
 _COPY_POINT = re.compile(rf"{COPY_PREFIX}\d+-(?P<taken>\d+)-")
@@ -39,8 +40,8 @@ _POINT = re.compile(r"[a-z0-9][a-z0-9-]{9,63}")
 @dataclass(frozen=True)
 class Record:
     claim: int = 0  # the last claim under which it was the primary
-    primary: bool = False  # else `point` is its content
-    released: bool = False  # the next host has all of it
+    primary: bool = False  # if False, this is a copy whose content is `point`
+    released: bool = False  # whether the next host has received all the data
     point: str = ""
 
     @property
@@ -50,13 +51,13 @@ class Record:
 
 
 def point_prefix(claim: int, unix_ms: int) -> str:
-    """Returns how the name of a point begins. Names sort by claim, and then by time."""
+    """Returns the prefix of a point's name. Names sort by claim, and then by time."""
     return f"{COPY_PREFIX}{claim:010}-{unix_ms:014}-"
 
 
 def taken_unix_ms(point: str) -> int:
-    found = _COPY_POINT.match(point)
-    return int(found["taken"]) if found else 0
+    match = _COPY_POINT.match(point)
+    return int(match["taken"]) if match else 0
 
 
 class Missing(NotFound):
@@ -76,7 +77,10 @@ def has_data(folder: Path, names: Collection[str] = ("data", "image")) -> bool:
 
 
 def has_content(folder: Path) -> bool:
-    """Returns whether the folder has data or a complete copy; blocking. That of another driver has only records."""
+    """Returns whether the folder has data or a complete copy. Blocking.
+
+    For drivers other than `local` and `image`, the folder holds only records.
+    """
     return has_data(folder) or bool(_read_record(folder).point)
 
 
@@ -98,12 +102,12 @@ def set_aside(folder: Path, note: FoundVolume) -> Path:
         note.ClearField("storage")
     with contextlib.suppress(FileNotFoundError, DecodeError):
         note.storage.CopyFrom(Storage.FromString((folder / STORAGE).read_bytes()))
-    if not note.name and (described := read_description(folder)) is not None:
-        note.app = described.app
-        note.name = described.name
+    if not note.name and (description := read_description(folder)) is not None:
+        note.app = description.app
+        note.name = description.name
     trash.write_note(folder, note)
-    durable.rename(folder, aside := folder.with_name(note.id))
-    return aside
+    durable.rename(folder, trash_path := folder.with_name(note.id))
+    return trash_path
 
 
 def _read_record(folder: Path) -> Record:
@@ -132,17 +136,17 @@ class Replica:
             raise missing_data_error(self.driver.folder)
 
     async def activate(self) -> CsiVolume | None:
-        """Makes it the primary under the volume's claim."""
+        """Makes this replica the primary under the volume's claim."""
         driver = self.driver
         volume = self.driver.volume
         record = await self.record()
-        found = None
+        csi_volume = None
         if not record.primary and record.point and volume.claim.state != Claim.STATE_ACTIVE:
             await trio.to_thread.run_sync(erase.record, driver.folder / SENT)
             await self._promote()
         elif not volume.created:
             await self._write(record)
-            found = await driver.create()
+            csi_volume = await driver.create()
         elif not record.primary and driver_of(volume.storage) in (LOCAL, IMAGE):
             raise missing_data_error(driver.folder)
         elif not record.claim and volume.storage.driver == IMAGE and volume.claim.state != Claim.STATE_ACTIVE:
@@ -150,7 +154,7 @@ class Replica:
         await self.check()
         if not record.primary or record.claim != volume.claim.number:
             await self._write(Record(volume.claim.number, primary=True))
-        return found
+        return csi_volume
 
     async def newest(self) -> str:
         """Returns the copy's newest point, even if the host stopped between a full transfer and recording it."""
@@ -175,8 +179,8 @@ class Replica:
 
     async def set_aside(self, note: FoundVolume) -> None:
         await self.driver.unmount()
-        aside = await trio.to_thread.run_sync(set_aside, self.driver.folder, note)
-        log.warning("%s has data that its volume lacks; they are in the trash as %s", self.driver.folder, aside)
+        trash_path = await trio.to_thread.run_sync(set_aside, self.driver.folder, note)
+        log.warning("%s has data that its volume lacks; they are in the trash as %s", self.driver.folder, trash_path)
 
     async def receive(self, header: CopyHeader, stream: AsyncIterable[bytes], snapshots: Collection[str]) -> None:
         """Receives a point. The previous one stays current until `stream` ends, which must raise if it is cut short."""
@@ -221,7 +225,7 @@ class Replica:
         volume = self.driver.volume
 
         def blocking(folder: Path) -> None:
-            folder.mkdir(mode=0o700, exist_ok=True)  # not its pool, whose disk may be missing
+            folder.mkdir(mode=0o700, exist_ok=True)  # never create the pool, whose disk may be missing
             describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
             if record.primary or not (folder / STORAGE).exists():
                 durable.write(folder / STORAGE, volume.storage.SerializeToString())

@@ -1,8 +1,8 @@
-"""Records, beside a volume's data, the newest point that each other host was sent.
+"""Records, beside a volume's data, the newest point that was sent to each other host.
 
-The record is written before the point is sent, and goes back in time with the disk. So a copy that has a later point is
-ahead of these data, and must not be overwritten. Hosts go by their names, which outlast a new key.
-Blocks; raises OSError.
+The record is written before the point is sent, and it is rolled back together with the disk. A copy with a later point
+is therefore ahead of these data, and must not be overwritten. Hosts are identified by name, since the name survives a
+change of key. Methods block and raise OSError.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from storage.beneath import opened_folder, opened_top
 DEPTH_MAX = 4  # search limit
 FOLDERS_MAX = 1000  # search limit
 ENTRIES_MAX = 10_000  # search limit per folder
-TABLESPACES_MAX = 100  # the files of further ones are copied beside the dump
+TABLESPACES_MAX = 100  # the files of any further tablespaces are backed up beside the dump
 _POSTGRES = "PG_VERSION"
 _MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}
 _POSTGRES_DATA = ("base", "global", "log", "postmaster.pid", "postmaster.opts", "current_logfiles", "standby.signal")
@@ -35,16 +35,16 @@ def _entries(folder: Path) -> list[os.DirEntry[str]]:
 
 def _server_folders(top: Path) -> Iterator[tuple[PurePosixPath, str]]:
     """Yields each server folder relative to `top`, with the marker file that identifies it."""
-    waiting = deque([PurePosixPath()])
+    queue = deque([PurePosixPath()])
     for _ in range(FOLDERS_MAX):
-        if not waiting:
+        if not queue:
             return
-        folder = waiting.popleft()
+        folder = queue.popleft()
         if marker := next((name for name in _MARKERS if os.path.lexists(top / folder / name)), ""):
             yield folder, marker
-        elif len(folder.parts) < DEPTH_MAX and len(waiting) < FOLDERS_MAX:
-            below = (entry.name for entry in _entries(top / folder) if entry.is_dir(follow_symlinks=False))
-            waiting.extend(folder / name for name in sorted(below))
+        elif len(folder.parts) < DEPTH_MAX and len(queue) < FOLDERS_MAX:
+            subfolders = (entry.name for entry in _entries(top / folder) if entry.is_dir(follow_symlinks=False))
+            queue.extend(folder / name for name in sorted(subfolders))
 
 
 def server_patterns(top: Path, recipe: str = "") -> list[str]:
@@ -55,8 +55,8 @@ def server_patterns(top: Path, recipe: str = "") -> list[str]:
     """
     patterns = []
     for folder, marker in _server_folders(top):
-        at_rest = marker == _POSTGRES and not os.path.lexists(top / folder / "postmaster.pid")
-        if at_rest or recipe not in ("", _MARKERS[marker]):
+        is_stopped = marker == _POSTGRES and not os.path.lexists(top / folder / "postmaster.pid")
+        if is_stopped or recipe not in ("", _MARKERS[marker]):
             continue
         names = ["" if folder.parts else "*"]
         if marker == _POSTGRES:
@@ -77,8 +77,8 @@ def _tablespaces(top: Path, server: PurePosixPath) -> Iterator[PurePosixPath]:
     """
     for link in filter(os.DirEntry.is_symlink, _entries(top / server / "pg_tblspc")[:TABLESPACES_MAX]):
         parts = Path(link.path).readlink().parts[1:][-DEPTH_MAX:]
-        for start, above in itertools.product(range(len(parts) + 1), [server, *server.parents]):
-            folder = above.joinpath(*parts[start:])
+        for start, ancestor in itertools.product(range(len(parts) + 1), [server, *server.parents]):
+            folder = ancestor.joinpath(*parts[start:])
             if names := [entry.name for entry in _entries(top / folder) if _TABLESPACE.fullmatch(entry.name)]:
                 yield folder / max(names, key=lambda name: name.rpartition("_")[2])
                 break
@@ -96,6 +96,6 @@ def make_subpaths(top: Path, subpaths: Iterable[str]) -> None:
             for count, name in enumerate(parts):
                 with (
                     contextlib.suppress(FileExistsError, NotADirectoryError),
-                    opened_folder(root, parts[:count]) as above,
+                    opened_folder(root, parts[:count]) as parent,
                 ):
-                    os.mkdir(name, 0o755, dir_fd=above)
+                    os.mkdir(name, 0o755, dir_fd=parent)

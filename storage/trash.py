@@ -28,7 +28,7 @@ INNER = ".trash"
 DESCRIPTION = "volume.json"  # marks the folder of a volume in a pool
 NOTE_BYTES_MAX = 1 << 18
 _NEXT_NOTE = "trash.next.pb"
-_OLD_REPLACED = ".data.replaced-"  # and a time; written before feature level 13
+_LEGACY_PREFIX = ".data.replaced-"  # followed by a time; used before feature level 13
 
 
 def read_note(folder: Path, name: str = NOTE) -> FoundVolume | None:
@@ -58,26 +58,26 @@ def put_beside(folder: Path, note: FoundVolume) -> None:
     if (top / DESCRIPTION).exists():
         durable.write(folder / DESCRIPTION, json.dumps({"id": note.id, "app": note.app, "name": note.name}).encode())
         folder.chmod(stat.S_IMODE(top.stat().st_mode))
-        place = top.parent
+        destination = top.parent
     else:
         note.trash.size_bytes = size_bytes(folder / "data")
         durable.make_folder(top / INNER, 0o700)
-        place = checked_folder(top / INNER).path
+        destination = checked_folder(top / INNER).path
     write_note(folder, note)
-    durable.rename(folder, place / note.id)
+    durable.rename(folder, destination / note.id)
 
 
 def inner(top: Path) -> dict[str, tuple[Path, Trashed]]:
     """Returns the folder and record of each entry within a volume, by id. `top` is the folder above its data."""
     if not os.path.lexists(top / INNER):
         return {}
-    found = {}
+    entries = {}
     for folder in sorted(checked_folder(top / INNER).path.iterdir()):
         if folder.name.startswith(erase.REMOVING):
             erase.scratch(folder)
-        elif not folder.is_symlink() and (note := _present_note(folder)) is not None:
-            found[note.trash.id] = folder, note.trash
-    return found
+        elif not folder.is_symlink() and (note := _current_note(folder)) is not None:
+            entries[note.trash.id] = folder, note.trash
+    return entries
 
 
 def has_entry(top: Path, entry_id: str) -> bool:
@@ -102,10 +102,10 @@ def swap(data: Path, entry_id: str, note: FoundVolume) -> None:
     """Exchanges an image's data with one of its entries, which then has this note. A repeated call does nothing."""
     if note.trash.id in inner(data.parent):
         return
-    earlier = inner_data(data.parent, entry_id)
-    folder = earlier.parent
-    write_note(folder, _present_note(folder) or FoundVolume())
-    note.trash.new_inode = earlier.stat().st_ino
+    entry_data = inner_data(data.parent, entry_id)
+    folder = entry_data.parent
+    write_note(folder, _current_note(folder) or FoundVolume())
+    note.trash.new_inode = entry_data.stat().st_ino
     note.trash.size_bytes = size_bytes(data)
     write_note(folder, note, _NEXT_NOTE)
     with opened_top(folder) as entry, opened_top(data.parent.resolve()) as top:
@@ -115,19 +115,19 @@ def swap(data: Path, entry_id: str, note: FoundVolume) -> None:
     durable.rename(folder / _NEXT_NOTE, folder / NOTE)
 
 
-def _present_note(folder: Path) -> FoundVolume | None:
-    """Returns the note that fits the folder's data, also after a swap was interrupted."""
-    following = read_note(folder, _NEXT_NOTE)
-    if following is not None and (folder / "data").lstat().st_ino != following.trash.new_inode:
-        return following
+def _current_note(folder: Path) -> FoundVolume | None:
+    """Returns the note that matches the folder's data, even if a swap was interrupted."""
+    next_note = read_note(folder, _NEXT_NOTE)
+    if next_note is not None and (folder / "data").lstat().st_ino != next_note.trash.new_inode:
+        return next_note
     return read_note(folder)
 
 
 def take_in_old_folders(top: Path, new_note: Callable[[], FoundVolume]) -> bool:
     """Moves data kept by restores before feature level 13 to the trash, and returns whether there were any."""
-    times = {path.name.removeprefix(_OLD_REPLACED).partition(".")[0] for path in top.glob(f"{_OLD_REPLACED}*")}
+    times = {path.name.removeprefix(_LEGACY_PREFIX).partition(".")[0] for path in top.glob(f"{_LEGACY_PREFIX}*")}
     for unix_ms in sorted(filter(str.isdecimal, times)):
-        old = top / f"{_OLD_REPLACED}{unix_ms}"
+        old = top / f"{_LEGACY_PREFIX}{unix_ms}"
         durable.make_folder(folder := top / f"{old.name}.entry", 0o700)
         if old.exists():
             durable.rename(old, checked_folder(folder).path / "data")

@@ -27,13 +27,13 @@ def is_empty(folder: Path) -> bool:
 
 def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Yields the path and status of everything below a folder. Links are not followed. Raises OSError."""
-    waiting = [str(top)]
-    while waiting:
-        with os.scandir(waiting.pop()) as entries:
+    pending = [str(top)]
+    while pending:
+        with os.scandir(pending.pop()) as entries:
             for entry in entries:
                 yield entry.path, entry.stat(follow_symlinks=False)
                 if entry.is_dir(follow_symlinks=False):
-                    waiting.append(entry.path)
+                    pending.append(entry.path)
 
 
 def size_bytes(top: Path) -> int:
@@ -53,8 +53,10 @@ def unpack_folder(
     first: str | None = ".",
     before_file: Callable[[int], None] | None = None,
 ) -> Unpacking:
-    """Makes `name` in the folder `into` from an archive of a folder. Links in the archive are not followed. For `first`
-    and `before_file`, see `Unpacking`. Raises OSError, CopyRefused."""
+    """Unpacks an archive of a folder as `name` in the folder `into`, without following symlinks in the archive.
+
+    For `first` and `before_file`, see `Unpacking`. Raises OSError or CopyRefused.
+    """
     with opened_top(into) as root:
         unpacking = Unpacking(
             lambda parts: open_folder(root, [*map(os.fsencode, parts)]),
@@ -76,15 +78,15 @@ def read_all(root: int) -> Iterator[ShippedEntry]:
 
 def read_at(root: int, paths: Iterable[bytes]) -> dict[bytes, ShippedEntry]:
     """Returns the entries at these paths, omitting those that are missing or whose parents are not folders."""
-    found = {}
+    entries = {}
     for path in paths:
         folders, name = split(path)
         try:
             with opened_folder(root, folders) as folder:
-                found[path] = entry_at(folder, name, path)
+                entries[path] = entry_at(folder, name, path)
         except (FileNotFoundError, NotADirectoryError):
             continue
-    return found
+    return entries
 
 
 def entry_at(folder: int, name: bytes, path: bytes) -> ShippedEntry:
@@ -94,9 +96,11 @@ def entry_at(folder: int, name: bytes, path: bytes) -> ShippedEntry:
     if stat.S_ISDIR(info.st_mode):
         entry.kind = ShippedEntry.KIND_FOLDER
     elif stat.S_ISLNK(info.st_mode):
-        entry.kind, entry.content = ShippedEntry.KIND_LINK, os.readlink(name, dir_fd=folder)
+        entry.kind = ShippedEntry.KIND_LINK
+        entry.content = os.readlink(name, dir_fd=folder)
     elif stat.S_ISREG(info.st_mode):
-        entry.kind, entry.content = ShippedEntry.KIND_FILE, _hash_file(folder, name)
+        entry.kind = ShippedEntry.KIND_FILE
+        entry.content = _hash_file(folder, name)
     return entry
 
 
@@ -104,18 +108,18 @@ def _entries_below(folder: int, path: bytes) -> Iterator[ShippedEntry]:
     with os.scandir(folder) as entries:
         names = sorted(os.fsencode(entry.name) for entry in entries)
     for name in names:
-        here = path + b"/" + name if path else name
-        entry = entry_at(folder, name, here)
+        entry_path = path + b"/" + name if path else name
+        entry = entry_at(folder, name, entry_path)
         yield entry
         if entry.kind == ShippedEntry.KIND_FOLDER:
-            with opened_folder(folder, [name]) as below:
-                yield from _entries_below(below, here)
+            with opened_folder(folder, [name]) as subfolder:
+                yield from _entries_below(subfolder, entry_path)
 
 
 def _hash_file(folder: int, name: bytes) -> bytes:
-    opened = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
-    hashed = hashlib.sha256()
-    with os.fdopen(opened, "rb", buffering=0) as file:
+    descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
+    digest = hashlib.sha256()
+    with os.fdopen(descriptor, "rb", buffering=0) as file:
         while data := file.read(CHUNK_BYTES):
-            hashed.update(data)
-    return hashed.digest()
+            digest.update(data)
+    return digest.digest()

@@ -17,26 +17,26 @@ NAME_CHARACTERS_MAX = 128
 SAMPLED_FILES_MAX = 200
 
 
-def unused_in(pool: Path, known: Collection[str]) -> list[UnusedData]:
-    """Lists a pool's unused data, skipping the volume ids in `known`. Blocking. Raises OSError."""
-    found = []
-    for folder in unknown_folders(pool, known):
+def unused_in(pool: Path, known_ids: Collection[str]) -> list[UnusedData]:
+    """Lists a pool's unused data, skipping the volume ids in `known_ids`. Blocking. Raises OSError."""
+    unused = []
+    for folder in unknown_folders(pool, known_ids):
         if (note := pool_note(folder)) is not None:
             if note.trash.cause in (Trashed.CAUSE_DIVERGED, Trashed.CAUSE_AHEAD):
-                found.append(UnusedData(path=str(folder), set_aside_of=note.origin_id))
+                unused.append(UnusedData(path=str(folder), set_aside_of=note.origin_id))
             continue
-        described = read_description(folder) or LocalVolume(folder.name, "", "")
-        if not (folder.name.isalnum() or described.name):  # an anonymous volume
+        description = read_description(folder) or LocalVolume(folder.name, "", "")
+        if not (folder.name.isalnum() or description.name):  # an anonymous volume
             continue
         find = find_in(folder)
         if find.kind != VolumeFind.KIND_DATA or ((folder / "data").is_dir() and is_empty(folder / "data")):
             continue
         find.volume_id = folder.name
-        app, name = (str(text)[:NAME_CHARACTERS_MAX] for text in (described.app, described.name))
-        found.append(
+        app, name = (str(text)[:NAME_CHARACTERS_MAX] for text in (description.app, description.name))
+        unused.append(
             UnusedData(find=find, path=str(folder), app=app, name=name, written_unix_ms=_written_unix_ms(folder))
         )
-    return found + [UnusedData(path=str(folder), set_aside_of=origin) for folder, origin in old_aside_folders(pool)]
+    return unused + [UnusedData(path=str(folder), set_aside_of=origin) for folder, origin in old_aside_folders(pool)]
 
 
 def _written_unix_ms(folder: Path) -> int:
@@ -47,8 +47,8 @@ def _written_unix_ms(folder: Path) -> int:
     return 0
 
 
-def unknown_folders(pool: Path, known: Collection[str]) -> list[Path]:
-    unknown = (path for path in pool.iterdir() if path.name not in known and path.name.replace("-", "").isalnum())
+def unknown_folders(pool: Path, known_ids: Collection[str]) -> list[Path]:
+    unknown = (path for path in pool.iterdir() if path.name not in known_ids and path.name.replace("-", "").isalnum())
     return sorted(filter(Path.is_dir, unknown))
 
 

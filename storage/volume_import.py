@@ -37,10 +37,10 @@ def make_beside(path: Path) -> Path:
 def make_top(path: Path) -> None:
     """Creates the folder for the new data unless it exists, with the owner and mode of the one at `path`; blocking."""
     with suppress(FileExistsError):
-        (fresh := _staging_path(path) / _ROOT).mkdir()
+        (new_root := _staging_path(path) / _ROOT).mkdir()
         info = path.lstat()
-        os.chown(fresh, info.st_uid, info.st_gid)
-        fresh.chmod(stat.S_IMODE(info.st_mode))
+        os.chown(new_root, info.st_uid, info.st_gid)
+        new_root.chmod(stat.S_IMODE(info.st_mode))
 
 
 def add_file(file: Path, folder: Path) -> None:
@@ -55,18 +55,18 @@ def unpack_beside(path: Path, incoming: Incoming, before_file: Callable[[int], N
 
     On failure, removes what it unpacked and raises StorageFailure.
     """
-    beside = make_beside(path).parent
+    staging = make_beside(path).parent
     try:
-        unpacking = unpack_folder(incoming, beside, _ROOT, before_file=before_file)
+        unpacking = unpack_folder(incoming, staging, _ROOT, before_file=before_file)
         with suppress(FileExistsError):
-            (beside / _ROOT).mkdir(mode=0o755)  # of an archive without entries
+            (staging / _ROOT).mkdir(mode=0o755)  # an empty archive has not created it
         try:
-            checked_folder(beside / _ROOT)
+            checked_folder(staging / _ROOT)
         except InvalidMount:
             raise CopyRefused("the archive's top entry is not a folder; pack one with `tar -C FOLDER -c .`") from None
-        durable.sync_tree(beside)
+        durable.sync_tree(staging)
     except BaseException as error:
-        erase.scratch(beside)
+        erase.scratch(staging)
         if isinstance(error, CopyRefused):
             raise InvalidMount(str(error)) from error
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -96,9 +96,9 @@ def put_in_place(path: Path, replace: bool) -> None:
     Raises StorageFailure if the volume has data and `replace` is not set.
     """
     if replace:
-        with opened_top(_staging_path(path)) as beside, opened_top(path.parent.resolve()) as folder:
-            info = os.stat(_ROOT, dir_fd=beside, follow_symlinks=False)
-            if rename_with(RENAME_EXCHANGE, beside, _ROOT.encode(), folder, os.fsencode(path.name)):
+        with opened_top(_staging_path(path)) as staging, opened_top(path.parent.resolve()) as folder:
+            info = os.stat(_ROOT, dir_fd=staging, follow_symlinks=False)
+            if rename_with(RENAME_EXCHANGE, staging, _ROOT.encode(), folder, os.fsencode(path.name)):
                 os.utime(path, ns=(info.st_atime_ns, info.st_mtime_ns), follow_symlinks=False)  # xfs has changed it
                 return
         path.rename(_staging_path(path) / _OLD)
@@ -111,10 +111,11 @@ def put_in_place(path: Path, replace: bool) -> None:
 
 
 def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
-    """Moves one file or folder of what was unpacked into the volume's data, which tasks may use meanwhile; blocking.
+    """Moves one unpacked file or folder into the volume's data, which tasks may be using. Blocking.
 
-    Without `replace`, a folder gets only the files that it lacks. Returns how many were left as they are.
-    Raises StorageFailure, OSError."""
+    Without `replace`, a folder gets only the files that it lacks. Returns the number of existing entries that were left
+    alone. Raises StorageFailure or OSError.
+    """
     names = [*map(os.fsencode, relative.split("/"))]
     if not _inode(_staging_path(path) / _ROOT, relative):
         raise NotFound(f"the backup has no {relative}")
@@ -132,10 +133,10 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
                 _exchange_in_steps(new, old, name)
             os.fsync(old)
             return 0
-        added_count, left_count = _add_missing(new, old, name)
+        added_count, existing_count = _add_missing(new, old, name)
     if not added_count:
         raise StorageFailure(f"it has {relative} already; use --replace to overwrite that")
-    return left_count
+    return existing_count
 
 
 def _exchange_in_steps(new: int, old: int, name: bytes) -> None:
@@ -146,7 +147,7 @@ def _exchange_in_steps(new: int, old: int, name: bytes) -> None:
 
 
 def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
-    """Moves what `old` lacks at or below the name. Returns how many entries were added, and how many were there."""
+    """Moves the entries at or below `name` that `old` lacks. Returns how many were added and how many existed."""
     with suppress(FileExistsError):
         if not _exists(old, name):
             if not rename_with(RENAME_NOREPLACE, new, name, old, name):
@@ -159,7 +160,7 @@ def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
             counts = [_add_missing(source, target, os.fsencode(child)) for child in names]
     except NotADirectoryError:
         return 0, 1
-    return sum(added for added, _ in counts), sum(left for _, left in counts)
+    return sum(added for added, _ in counts), sum(existing for _, existing in counts)
 
 
 def _inode(top: Path, relative: str) -> int:
@@ -181,13 +182,13 @@ def _exists(folder: int, name: bytes) -> bool:
 
 
 def commit(path: Path) -> None:
-    """Makes `put_in_place` durable, before the old data leave; blocking."""
+    """Makes `put_in_place` durable. Call it before the old data are removed. Blocking."""
     for folder in (path.parent, _staging_path(path), path):
         durable.sync(folder)
 
 
 def recover(path: Path) -> None:
-    """Puts the old data back where an import was interrupted between its two renames; blocking."""
+    """Restores the old data if an import was interrupted between its two renames. Blocking."""
     if not os.path.lexists(path):
         with suppress(InvalidMount, NotFound):
             durable.rename(checked_source(path.parent, STAGING_NAME, _OLD).path, path)
@@ -202,21 +203,21 @@ def clean_up(path: Path) -> None:
 
 def trash_replaced(path: Path) -> None:
     """Moves the data that an import has replaced to the trash; blocking."""
-    beside = _staging_path(path)
-    if beside.is_symlink() or (note := trash.read_note(beside)) is None:
+    staging = _staging_path(path)
+    if staging.is_symlink() or (note := trash.read_note(staging)) is None:
         return
-    if (beside / _OLD).exists():
-        durable.rename(beside / _OLD, beside / _ROOT)
-    if _inode(beside / _ROOT, note.trash.path) in (0, note.trash.new_inode):
+    if (staging / _OLD).exists():
+        durable.rename(staging / _OLD, staging / _ROOT)
+    if _inode(staging / _ROOT, note.trash.path) in (0, note.trash.new_inode):
         return
-    for entry in beside.iterdir():
+    for entry in staging.iterdir():
         if entry.name not in (_ROOT, trash.NOTE):
             erase.scratch(entry)
     if not note.trash.path:
         erase.record(path.with_name(initial_files.RECORD))
         with suppress(FileNotFoundError):
-            os.link(path.with_name(following.RECORD), beside / following.RECORD, follow_symlinks=False)
-    trash.put_beside(beside, note)
+            os.link(path.with_name(following.RECORD), staging / following.RECORD, follow_symlinks=False)
+    trash.put_beside(staging, note)
 
 
 def holds_data(path: Path) -> bool:

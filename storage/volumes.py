@@ -42,8 +42,8 @@ REMOTE_S_MAX = 30.0
 class LocalVolume:
     id: str
     app: str
-    name: str  # within the app; "" for an anonymous one
-    task_id: str = ""  # of an anonymous one: the task that has it, or had it last
+    name: str  # within the app; "" for an anonymous volume
+    task_id: str = ""  # for an anonymous volume, the task that uses it or used it last
 
 
 @dataclass(frozen=True)
@@ -51,18 +51,18 @@ class PreparedMount:
     """Describes a mount that is ready, for the daemon to convert to the runtime's format."""
 
     target: str
-    source: Path | None  # None: a tmpfs
+    source: Path | None  # None for a tmpfs
     read_only: bool = False
     tmpfs_size_bytes: int = 0
     tmpfs_mode: int = 0
-    # The volume is empty: give it what the image has at `target` (storage.population.populate).
+    # The volume is empty and should be filled with the image's files at `target` (storage.population.populate).
     wants_image_content: bool = False
-    # (device, inode) of what was checked, to be compared with what the container has got.
+    # The (device, inode) of the checked source, to be compared with the container's mount.
     identity: tuple[int, int] | None = None
     exposed: bool = False  # tasks or users of the host could put something else at `source`
-    propagation: str = ""  # of a path of the host
+    propagation: str = ""  # only for a bind mount of a host path
     tmpfs_options: tuple[str, ...] = ()
-    flags: tuple[str, ...] = ()  # of mount(8), that it must keep in the container
+    flags: tuple[str, ...] = ()  # mount(8) flags that the mount must keep in the container
 
 
 @dataclass(frozen=True)
@@ -80,9 +80,9 @@ class LocalVolumes:
     def __init__(self, folder: Path, allowed_bind_mounts: tuple[Path, ...] = ()) -> None:
         self._folder = folder
         self._allowed = allowed_bind_mounts
-        self._making = trio.Lock()  # tasks that share a volume are prepared concurrently
-        self._following = trio.Lock()  # for the same reason
-        self._looked = Unchanged()
+        self._create_lock = trio.Lock()  # tasks that share a volume are prepared concurrently
+        self._project_files_lock = trio.Lock()  # for the same reason
+        self._unchanged = Unchanged()
 
     async def ensure(self, volume_id: str, app: str, name: str) -> Path:
         """Creates the volume if it is missing, and returns the folder that tasks mount."""
@@ -96,14 +96,14 @@ class LocalVolumes:
 
     async def compare(self, volume_id: str, tree: ShippedTree) -> Sequence[KeptFile]:
         """Returns the conflicting files that an update to `tree` would keep. Raises InvalidMount or OSError."""
-        async with self._following:
+        async with self._project_files_lock:
             return await trio.to_thread.run_sync(following.compare, self.path(volume_id), tree)
 
     async def unchanged(self, volume_ids: Iterable[str]) -> Sequence[str]:
         """Returns the ids of the volumes that still equal their project files."""
         paths = {self.path(volume_id): volume_id for volume_id in volume_ids}
-        async with self._following:
-            return await trio.to_thread.run_sync(lambda: [paths[path] for path in paths if self._looked.look(path)])
+        async with self._project_files_lock:
+            return await trio.to_thread.run_sync(lambda: [paths[path] for path in paths if self._unchanged.look(path)])
 
     async def remove(self, volume_id: str) -> None:
         """Removes the volume and its data, if it exists."""
@@ -126,11 +126,11 @@ class LocalVolumes:
 
     async def list(self, named: bool = True) -> Sequence[LocalVolume]:
         """Returns the volumes sorted by id, and finishes interrupted removals."""
-        async with self._making:
-            found, left = await trio.to_thread.run_sync(_list_folder, self._folder, named)
-        for folder in left:  # outside the lock: deleting can be slow, and must not delay new volumes
+        async with self._create_lock:
+            volumes, leftovers = await trio.to_thread.run_sync(_list_folder, self._folder, named)
+        for folder in leftovers:  # outside the lock: deleting can be slow, and must not delay new volumes
             await trio.to_thread.run_sync(erase.scratch, folder)
-        return found
+        return volumes
 
     async def prepare(
         self,
@@ -172,7 +172,7 @@ class LocalVolumes:
                 path = (await trio.to_thread.run_sync(checked_folder, (files or {})[need.digest])).path
                 if not need.read_only:
                     copy_id = (anonymous_ids or {}).get(need.target) or mount_plan.anonymous_id(task_id, need.target)
-                    path = await self._own_copy(LocalVolume(copy_id, app, "", task_id), need, path)
+                    path = await self._private_copy(LocalVolume(copy_id, app, "", task_id), need, path)
                 prepared.append(await trio.to_thread.run_sync(_project_mount, path, need))
             else:
                 volume = self._volume(task_id, app, need, volume_ids, (anonymous_ids or {}).get(need.target, ""))
@@ -215,7 +215,7 @@ class LocalVolumes:
             propagation=need.propagation,
         )
 
-    async def _own_copy(self, volume: LocalVolume, need: ShippedNeed, files: Path) -> Path:
+    async def _private_copy(self, volume: LocalVolume, need: ShippedNeed, files: Path) -> Path:
         path = await self._ensure(volume)
         if await trio.to_thread.run_sync(population.populate, path, files.parent, files.name):
             await trio.to_thread.run_sync(initial_files.note, path, need.digest)
@@ -234,17 +234,19 @@ class LocalVolumes:
         ]
 
     async def _follow(self, volume: LocalVolume, path: Path, files: Path, digest: str, mounted: Iterable[str]) -> None:
-        async with self._following:
-            kept = await trio.to_thread.run_sync(following.follow, path, files, digest, [*map(os.fsencode, mounted)])
-        if kept:
-            names = following.names_of(kept)
+        async with self._project_files_lock:
+            conflicts = await trio.to_thread.run_sync(
+                following.follow, path, files, digest, [*map(os.fsencode, mounted)]
+            )
+        if conflicts:
+            names = following.names_of(conflicts)
             log.warning("volume %s of app %s keeps what the app has changed: %s", volume.name, volume.app, names)
 
     def _volume(
-        self, task_id: str, app: str, need: mount_plan.VolumeNeed, volume_ids: Mapping[str, str], taken_id: str
+        self, task_id: str, app: str, need: mount_plan.VolumeNeed, volume_ids: Mapping[str, str], inherited_id: str
     ) -> LocalVolume:
         if not need.name:
-            return LocalVolume(taken_id or mount_plan.anonymous_id(task_id, need.target), app, "", task_id)
+            return LocalVolume(inherited_id or mount_plan.anonymous_id(task_id, need.target), app, "", task_id)
         volume_id = volume_ids.get(need.name)
         if volume_id is None:
             raise NotFound(f"mount {need.target}: app {app} has no volume {need.name!r} on this host")
@@ -253,7 +255,7 @@ class LocalVolumes:
     async def _ensure(self, volume: LocalVolume) -> Path:
         path = self.path(volume.id)
         try:
-            async with self._making:
+            async with self._create_lock:
                 await trio.to_thread.run_sync(_make_folder, path, volume)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -290,27 +292,27 @@ def _list_folder(folder: Path, named: bool) -> tuple[Sequence[LocalVolume], Sequ
     """Returns the volumes, and the folders that an interrupted removal left."""
     if not folder.is_dir():
         return [], []
-    found = []
-    left = []
+    volumes = []
+    leftovers = []
     for name in sorted(os.listdir(folder)):  # noqa: PTH208
         # Only the ids of volumes that began as anonymous ones have a dash.
         if not named and "-" not in name:
             continue
         entry = folder / name
         if entry.name.startswith(erase.REMOVING):
-            left.append(entry)
+            leftovers.append(entry)
         if entry.name.startswith("."):
             continue
         if (volume := read_description(entry)) is None:
             log.warning("%s is no volume: its %s cannot be read", entry, DESCRIPTION)
         else:
-            found.append(dataclasses.replace(volume, id=entry.name))
-    return found, left
+            volumes.append(dataclasses.replace(volume, id=entry.name))
+    return volumes, leftovers
 
 
 def _volume_mount(path: Path, need: mount_plan.VolumeNeed) -> PreparedMount:
     if need.make_subpath:
-        _make_within(path, need)
+        _make_subpath(path, need)
     if need.subpath:  # tasks may create symlinks, which must not lead outside, now or at mount time
         return _mount_of(_check_subpath(path, need), need, exposed=True)
     empty = is_empty(path)
@@ -342,10 +344,10 @@ def _mount_of(
 def _check_subpath(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
     try:
         top = path.parent.resolve() / path.name
-        found = allowed_source(str(top / need.subpath), (top,))
-        if not found.path.is_relative_to(top):  # the volume's folder has become a link since it was checked
-            raise NotFound(str(found.path))
-        return found
+        source = allowed_source(str(top / need.subpath), (top,))
+        if not source.path.is_relative_to(top):  # the volume's folder has become a link since it was checked
+            raise NotFound(str(source.path))
+        return source
     except (NotAllowed, NotFound):
         raise NotFound(
             f"mount {need.target}: volume {need.name} has no {need.subpath!r} within it; make it there first"
@@ -353,7 +355,7 @@ def _check_subpath(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
 
 
 @usual_umask()
-def _make_within(path: Path, need: mount_plan.VolumeNeed) -> None:
+def _make_subpath(path: Path, need: mount_plan.VolumeNeed) -> None:
     """Creates the subpath's missing folders, each with its parent's owner. Symlinks are not followed."""
     root = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     parts = [os.fsencode(part) for part in need.subpath.split("/")]

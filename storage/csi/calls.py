@@ -19,12 +19,12 @@ from storage.errors import StorageFailure
 Reply = TypeVar("Reply", bound=Message)
 
 CALL_S_MAX = 120.0
-BUSY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # while the driver is busy with an earlier call for the volume
+BUSY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # retry delays while the driver is busy with an earlier call for the volume
 MESSAGE_CHARACTERS_MAX = 400
-_UNDECIDED = (StatusCode.ABORTED, StatusCode.CANCELLED, StatusCode.DEADLINE_EXCEEDED, StatusCode.UNAVAILABLE)
+_OUTCOME_UNKNOWN = (StatusCode.ABORTED, StatusCode.CANCELLED, StatusCode.DEADLINE_EXCEEDED, StatusCode.UNAVAILABLE)
 _OPTIONS = (
     ("grpc.default_authority", "localhost"),  # the default is the socket's path, which is not a valid authority
-    ("grpc.use_local_subchannel_pool", 1),  # no backing off from a driver that has just come back
+    ("grpc.use_local_subchannel_pool", 1),  # do not inherit the backoff from before a driver restart
 )
 
 
@@ -43,9 +43,10 @@ class Service:
     name: str  # Identity, Controller or Node
     socket: str
     secrets_file: str
-    leased: Callable[[], bool] = lambda: True  # asked before each try
+    leased: Callable[[], bool] = lambda: True  # whether the host's lease is valid; checked before each attempt
 
     async def ask(self, request: Any, reply: type[Reply]) -> Reply:
+        """Calls the method that the request is named after, and returns its reply. Retries while the driver is busy."""
         method = request.DESCRIPTOR.name.removesuffix("Request")
         if hasattr(request, "secrets"):
             request.secrets.update(await read_secrets(self.secrets_file))
@@ -66,9 +67,10 @@ class Service:
         # Raise outside the handler, so that no traceback contains the unredacted error.
         secrets = [*getattr(request, "secrets", {}).values(), *(await read_secrets(self.secrets_file)).values()]
         message = f"the CSI driver at {self.socket} failed {method} ({code.name}): {_redact(secrets, details)}"
-        raise StorageFailure(message) if code in _UNDECIDED else Declined(message, code)
+        raise StorageFailure(message) if code in _OUTCOME_UNKNOWN else Declined(message, code)
 
     async def do(self, request: Message) -> None:
+        """Makes a call and discards the reply."""
         await self.ask(request, Empty)
 
     async def undo(self, request: Message) -> None:

@@ -21,7 +21,7 @@ from storage.errors import StorageFailure
 from storage.mounting import run, unmount
 
 NAME_PREFIX = "fairway-"
-READY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # for a snapshot
+READY_WAITS_S = (0.1, 0.5, 1, 2, 4, 8, 16)  # delays between checks of whether a snapshot is ready
 
 
 class Csi(Driver):
@@ -33,7 +33,7 @@ class Csi(Driver):
         super().__init__(volume, folder, mount_point)
         self._plugin = plugin
         self._staging = mount_point.with_name(f"{mount_point.name}.staging")
-        self._created = CsiVolume()  # until the cluster knows it
+        self._created = CsiVolume()  # a new volume's identity, until the cluster has stored it
         self._deleting = False
 
     @property
@@ -74,19 +74,21 @@ class Csi(Driver):
         created = (await plugin.controller.ask(request, csi.CreateVolumeResponse)).volume
         if not created.volume_id:
             raise StorageFailure("its CSI driver gave it no id")
-        reachable = [Topology(segments=topology.segments) for topology in created.accessible_topology]
-        self._created = CsiVolume(handle=created.volume_id, context=created.volume_context, reachable_from=reachable)
+        topologies = [Topology(segments=topology.segments) for topology in created.accessible_topology]
+        self._created = CsiVolume(handle=created.volume_id, context=created.volume_context, reachable_from=topologies)
         return self._created
 
     async def mount(self) -> None:
         if not await self._is_mounted():
             plugin = await self._leased_plugin()
-            with contextlib.suppress(Declined):  # the driver may believe in mounts that the fence or a reboot has ended
+            # The driver may still have records of mounts that the fence or a reboot has removed.
+            with contextlib.suppress(Declined):
                 await self._unpublish(plugin)
             try:
                 await self._detach(plugin, {*self.volume.claim.csi_node_ids} - {plugin.description.node_id})
             except Declined:
-                if self.volume.claim.state == Claim.STATE_GRANTED:  # later, it only undoes an attachment that came late
+                # In later states the detach only undoes a delayed attachment, so a refusal is ignored.
+                if self.volume.claim.state == Claim.STATE_GRANTED:
                     raise
             await self._publish(plugin, await self._attach(plugin))
             if not await self._is_mounted():  # tasks would write to memory
@@ -122,16 +124,16 @@ class Csi(Driver):
             if in_use:
                 raise self._cannot("grow while it is in use; stop its tasks first")
             await self.unmount()
-        on_node = plugin.node_grows
+        expand_on_node = plugin.node_grows
         if plugin.controller_grows:
             request = csi.ControllerExpandVolumeRequest(
                 volume_id=self._disk.handle, capacity_range=self._capacity, volume_capability=self._capability
             )
-            on_node &= (
+            expand_on_node &= (
                 await plugin.controller.ask(request, csi.ControllerExpandVolumeResponse)
             ).node_expansion_required
         await self.mount()
-        if on_node:
+        if expand_on_node:
             await plugin.node.do(
                 csi.NodeExpandVolumeRequest(
                     volume_id=self._disk.handle,
@@ -148,32 +150,32 @@ class Csi(Driver):
         if not plugin.description.snapshots:
             raise self._cannot("take snapshots")
         await run(["sync", "--file-system", self.mount_point])
-        taken = await self._cut(plugin, name)
+        snapshot_info = await self._create_snapshot(plugin, name)
         try:
             for wait_s in READY_WAITS_S:
-                if taken.ready_to_use:
+                if snapshot_info.ready_to_use:
                     break
                 await trio.sleep(wait_s)
-                taken = await self._cut(plugin, name)
+                snapshot_info = await self._create_snapshot(plugin, name)
         except StorageFailure:
-            await self.delete_snapshot(VolumeSnapshot(handle=taken.snapshot_id))
+            await self.delete_snapshot(VolumeSnapshot(handle=snapshot_info.snapshot_id))
             raise
-        return taken.snapshot_id
+        return snapshot_info.snapshot_id
 
     async def delete_snapshot(self, snapshot: VolumeSnapshot) -> None:
         plugin = await self._plugin()
         try:
-            handle = snapshot.handle or (await self._cut(plugin, snapshot.id)).snapshot_id  # as in `delete`
+            handle = snapshot.handle or (await self._create_snapshot(plugin, snapshot.id)).snapshot_id  # as in `delete`
         except Declined:
             return
         await plugin.controller.undo(csi.DeleteSnapshotRequest(snapshot_id=handle))
 
-    async def _cut(self, plugin: Plugin, name: str) -> csi.Snapshot:
+    async def _create_snapshot(self, plugin: Plugin, name: str) -> csi.Snapshot:
         request = csi.CreateSnapshotRequest(source_volume_id=self._disk.handle, name=NAME_PREFIX + name)
-        taken = (await plugin.controller.ask(request, csi.CreateSnapshotResponse)).snapshot
-        if not taken.snapshot_id:
+        snapshot_info = (await plugin.controller.ask(request, csi.CreateSnapshotResponse)).snapshot
+        if not snapshot_info.snapshot_id:
             raise StorageFailure("its CSI driver gave the snapshot no id")
-        return taken
+        return snapshot_info
 
     async def _leased_plugin(self) -> Plugin:
         """Returns the plugin with a lease check before each call.
@@ -223,14 +225,14 @@ class Csi(Driver):
         if refusals:
             raise refusals[0]
 
-    async def _publish(self, plugin: Plugin, attached: Mapping[str, str]) -> None:
+    async def _publish(self, plugin: Plugin, publish_context: Mapping[str, str]) -> None:
         await trio.Path(self.mount_point.parent).mkdir(mode=0o700, exist_ok=True)
         if plugin.stages:
             await trio.Path(self._staging).mkdir(mode=0o700, exist_ok=True)
             await plugin.node.do(
                 csi.NodeStageVolumeRequest(
                     volume_id=self._disk.handle,
-                    publish_context=attached,
+                    publish_context=publish_context,
                     staging_target_path=str(self._staging),
                     volume_capability=self._capability,
                     volume_context=self._disk.context,
@@ -239,7 +241,7 @@ class Csi(Driver):
         await plugin.node.do(
             csi.NodePublishVolumeRequest(
                 volume_id=self._disk.handle,
-                publish_context=attached,
+                publish_context=publish_context,
                 staging_target_path=str(self._staging) if plugin.stages else "",
                 target_path=str(self.mount_point),
                 volume_capability=self._capability,

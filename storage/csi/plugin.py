@@ -19,7 +19,7 @@ _NODE = csi.NodeServiceCapability.RPC
 @dataclass(frozen=True)
 class Endpoint:
     socket: Path
-    controller_socket: str = ""  # empty: `socket` has that service too
+    controller_socket: str = ""  # empty if `socket` also serves the controller
     secrets_file: str = ""
 
     @property
@@ -58,9 +58,9 @@ async def discover(endpoint: Endpoint) -> Plugin:
     names = [(await service.ask(csi.GetPluginInfoRequest(), csi.GetPluginInfoResponse)).name for service in identities]
     if names[0] != names[-1]:
         raise StorageFailure(f"the CSI driver at {node.socket} is {names[0]}, but its controller is {names[-1]}")
-    general = await identities[-1].ask(csi.GetPluginCapabilitiesRequest(), csi.GetPluginCapabilitiesResponse)
-    services = {capability.service.type for capability in general.capabilities}
-    expansion = {capability.volume_expansion.type for capability in general.capabilities}
+    plugin_reply = await identities[-1].ask(csi.GetPluginCapabilitiesRequest(), csi.GetPluginCapabilitiesResponse)
+    services = {capability.service.type for capability in plugin_reply.capabilities}
+    expansion = {capability.volume_expansion.type for capability in plugin_reply.capabilities}
     controller_rpcs = set()
     if _SERVICE.CONTROLLER_SERVICE in services:
         reply = await controller.ask(csi.ControllerGetCapabilitiesRequest(), csi.ControllerGetCapabilitiesResponse)

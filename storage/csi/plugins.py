@@ -22,23 +22,24 @@ ANSWER_S_MAX = 10.0
 class Plugins:
     def __init__(self, endpoints: Iterable[Endpoint]) -> None:
         self._endpoints = list(endpoints)
-        self._discovered: dict[Endpoint, tuple[list[int], Plugin]] = {}  # with the times at which its sockets were made
+        # Each plugin with the ctimes of its sockets, which change when the driver restarts.
+        self._discovered: dict[Endpoint, tuple[list[int], Plugin]] = {}
         self._ready: dict[str, Plugin] = {}
 
     async def describe(self) -> tuple[list[CsiPlugin], list[str]]:
         """Returns the ready drivers and the problems of the others, within ANSWER_S_MAX."""
-        found: dict[Endpoint, Plugin | str] = {}
+        results: dict[Endpoint, Plugin | str] = {}
 
-        async def look(endpoint: Endpoint) -> None:
-            found[endpoint] = await self._discover(endpoint)
+        async def query(endpoint: Endpoint) -> None:
+            results[endpoint] = await self._discover(endpoint)
 
         async with trio.open_nursery() as nursery:
             for endpoint in self._endpoints:
-                nursery.start_soon(look, endpoint)
+                nursery.start_soon(query, endpoint)
         self._ready = {}
         problems = []
         for endpoint in self._endpoints:
-            plugin = found[endpoint]
+            plugin = results[endpoint]
             if isinstance(plugin, str):
                 problems.append(plugin)
             elif self._ready.setdefault(plugin.description.name, plugin) is not plugin:
@@ -61,10 +62,12 @@ class Plugins:
         """Returns the plugin or its problem. Repeats discovery only after a driver restart, as it may call a cloud."""
         with trio.move_on_after(ANSWER_S_MAX):
             try:
-                made_ns = [(await trio.Path(service.socket).stat()).st_ctime_ns for service in endpoint.identities]
+                socket_ctimes = [
+                    (await trio.Path(service.socket).stat()).st_ctime_ns for service in endpoint.identities
+                ]
                 await probe(endpoint)
-                if endpoint not in self._discovered or self._discovered[endpoint][0] != made_ns:
-                    self._discovered[endpoint] = made_ns, await discover(endpoint)
+                if endpoint not in self._discovered or self._discovered[endpoint][0] != socket_ctimes:
+                    self._discovered[endpoint] = socket_ctimes, await discover(endpoint)
                 return self._discovered[endpoint][1]
             except OSError as error:
                 return f"no CSI driver listens at {error.filename}: {error.strerror}"

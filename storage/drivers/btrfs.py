@@ -1,6 +1,7 @@
 """Implements the `image` driver for btrfs, with a top-level subvolume `live` and one for each point.
 
-A point is valid only once the file NAME.point exists beside it, because `btrfs receive` may accept a truncated stream.
+A point (see driver.py) is valid only once the file NAME.point exists beside it, because `btrfs receive` may accept a
+truncated stream.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from storage.mounting import Command, run, unmount
 _LIVE = "live"
 _NEXT = "next"
 _OLD = "old"
-INNER_NAMED_MAX = 5
+INNER_NAMED_MAX = 5  # nested subvolumes that an error message lists
 
 
 class Btrfs(Image):
@@ -80,14 +81,14 @@ class Btrfs(Image):
     async def restore(self, point: str, keeps_trash: bool = False) -> None:
         await self._attach(self._image, self.mount_point)
         top = trio.Path(self.mount_point)
-        await self._refuse_inner(_LIVE, "a restore would delete them")
+        await self._refuse_nested_subvolumes(_LIVE, "a restore would delete them")
         await self._delete(_NEXT, _OLD)
         await run(["btrfs", "subvolume", "snapshot", self._subvolume(point), self.mount_point / _NEXT])
         if keeps_trash:
-            present, following = (self.mount_point / name / trash.INNER for name in (_LIVE, _NEXT))
-            await trio.to_thread.run_sync(erase.remove_superseded, following)
-            if present.exists():
-                await run(["cp", "--archive", "--reflink=auto", "--no-target-directory", present, following])
+            current_trash, next_trash = (self.mount_point / name / trash.INNER for name in (_LIVE, _NEXT))
+            await trio.to_thread.run_sync(erase.remove_superseded, next_trash)
+            if current_trash.exists():
+                await run(["cp", "--archive", "--reflink=auto", "--no-target-directory", current_trash, next_trash])
         if await (top / _LIVE).exists():
             await (top / _LIVE).rename(top / _OLD)
         await (top / _NEXT).rename(top / _LIVE)
@@ -96,12 +97,12 @@ class Btrfs(Image):
 
     async def mark(self, point: str) -> None:
         await run(["btrfs", "subvolume", "snapshot", "-r", self._subvolume(_LIVE), self.mount_point / point])
-        try:  # afterwards, since a task may create one at any moment
-            await self._refuse_inner(_LIVE, "snapshots, copies and moves would leave them out")
+        try:  # check after the snapshot, since a task may create a subvolume at any moment
+            await self._refuse_nested_subvolumes(_LIVE, "snapshots, copies and moves would leave them out")
         except StorageFailure:
             await self._delete(point)
             raise
-        await _declare(self.mount_point, point)
+        await _write_point_marker(self.mount_point, point)
 
     async def points(self) -> Collection[str]:
         if not self._image.exists():
@@ -111,8 +112,8 @@ class Btrfs(Image):
 
     async def keep_points(self, names: Collection[str]) -> None:
         if self._image.exists():
-            kept = {*await self.points()} & {*names} | {_LIVE}
-            await self._delete(*{path.stem for path in await trio.Path(self.mount_point).iterdir()} - kept)
+            names_to_keep = {*await self.points()} & {*names} | {_LIVE}
+            await self._delete(*{path.stem for path in await trio.Path(self.mount_point).iterdir()} - names_to_keep)
 
     def sender(self, point: str, parent: str) -> Command:
         return ["btrfs", "-q", "send", *([f"-p{self._subvolume(parent)}"] if parent else []), self._subvolume(point)]
@@ -121,7 +122,7 @@ class Btrfs(Image):
         await unmount(self._new_mount_point)
         if parent:
             await trio.to_thread.run_sync(erase.scratch, self._incoming)
-            await self._refuse_inner(_LIVE, "no other host has them")
+            await self._refuse_nested_subvolumes(_LIVE, "no other host has them")
             await self._delete(_LIVE)
             if self._image.stat().st_size < self.volume.storage.size_bytes:
                 await self.grow(in_use=False)
@@ -133,36 +134,37 @@ class Btrfs(Image):
     async def received(self, point: str) -> None:
         top = self._new_mount_point if self._new_mount_point.exists() else self.mount_point
         await _commit(checked_source(top, point, "data").path)
-        await _declare(top, point)
+        await _write_point_marker(top, point)
         if top == self._new_mount_point:
             await self.unmount()
             await self._settle(self._incoming, self._image)
 
-    async def _refuse_inner(self, name: str, consequence: str) -> None:
+    async def _refuse_nested_subvolumes(self, name: str, consequence: str) -> None:
         """Raises StorageFailure if a task has created subvolumes, which a snapshot would turn into empty folders."""
         if not (self.mount_point / name).exists():
             return
-        listed = await run(["btrfs", "subvolume", "list", "-o", self._subvolume(name)])
-        if found := re.findall(rf"^ID .*? path (?:{name}/)?(?:data(?=/))?(.*)$", listed, re.MULTILINE):
-            more = f" and {len(found) - INNER_NAMED_MAX} more" if len(found) > INNER_NAMED_MAX else ""
+        listing = await run(["btrfs", "subvolume", "list", "-o", self._subvolume(name)])
+        if nested := re.findall(rf"^ID .*? path (?:{name}/)?(?:data(?=/))?(.*)$", listing, re.MULTILINE):
+            more = f" and {len(nested) - INNER_NAMED_MAX} more" if len(nested) > INNER_NAMED_MAX else ""
             raise StorageFailure(
-                f"it contains btrfs subvolumes, and {consequence}: {', '.join(found[:INNER_NAMED_MAX])}{more}; "
+                f"it contains btrfs subvolumes, and {consequence}: {', '.join(nested[:INNER_NAMED_MAX])}{more}; "
                 "replace them with plain folders, or export the volume and import it into one with xfs"
             )
 
     async def _delete(self, *names: str) -> None:
         for name in names:
             await trio.to_thread.run_sync(erase.record, self.mount_point / f"{name}{POINT}")
-        if found := [self._subvolume(name) for name in names if (self.mount_point / name).exists()]:
-            await erase.subvolumes(found)
+        if subvolumes := [self._subvolume(name) for name in names if (self.mount_point / name).exists()]:
+            await erase.subvolumes(subvolumes)
             await _commit(self.mount_point)  # else their space is freed only half a minute later
 
 
-async def _commit(within: Path) -> None:
-    await run(["btrfs", "filesystem", "sync", within])
+async def _commit(path: Path) -> None:
+    await run(["btrfs", "filesystem", "sync", path])
 
 
-async def _declare(top: Path, point: str) -> None:
-    marker = top / point / ".." / f"{point}{POINT}"  # by way of the subvolume: fails once the fence has unmounted it
+async def _write_point_marker(top: Path, point: str) -> None:
+    # The path goes through the subvolume, so that it fails once the fence has unmounted the volume.
+    marker = top / point / ".." / f"{point}{POINT}"
     await trio.Path(marker).touch(exist_ok=False)
     await trio.to_thread.run_sync(durable.sync, marker)

@@ -26,7 +26,8 @@ class Driver:
     state of the volume, which hosts send each other.
     """
 
-    # If it is set, the next host can build only on a point whose name ends with it, and `mark` unmounts for that point.
+    # If set, the next host can build only on a point whose name has this suffix. `mark` unmounts the volume to make
+    # such a point.
     final_suffix = ""
 
     def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
@@ -34,7 +35,7 @@ class Driver:
         self.volume = volume  # replaced as the cluster changes it
         self.folder = folder
         self.mount_point = mount_point
-        self.leased: Callable[[], bool] = lambda: True  # for steps that could harm the next host
+        self.leased: Callable[[], bool] = lambda: True  # checked before steps that could harm the next host
 
     @property
     def data(self) -> Path:
@@ -67,7 +68,7 @@ class Driver:
         status = self.space()
         return None if status is None else (status.f_blocks - status.f_bfree) * status.f_frsize
 
-    # The rest is called only where the driver has the capability.
+    # The methods below are called only if the driver has the matching capability.
 
     async def grow(self, in_use: bool) -> None:
         """Grows the volume to `volume.storage.size_bytes`, while mounted."""
@@ -81,7 +82,7 @@ class Driver:
         raise self._cannot("take snapshots")
 
     async def restore(self, point: str) -> None:
-        """Makes a point the volume's content, while no task uses it."""
+        """Replaces the volume's content with that of a point. No task may be using the volume."""
         raise self._cannot("be restored in place")
 
     async def roll_back(self, snapshot: str) -> None:
@@ -92,7 +93,7 @@ class Driver:
         raise self._cannot("show a snapshot's files")
 
     async def mark(self, point: str) -> None:
-        """Makes a point of the present state. A volume that is not incremental stays unmounted until it is sent."""
+        """Saves the current state as a point. A volume that is not incremental stays unmounted until it is sent."""
 
     async def points(self) -> Collection[str]:
         """Returns the points on which an incremental stream can build."""

@@ -31,13 +31,13 @@ from storage.mounting import (
 
 log = logging.getLogger(__name__)
 
-# Discards would punch holes into the image, and give its reserved space away. So would zeroing inode tables.
+# These options avoid discards and the zeroing of inode tables, which would punch holes in the image's reserved space.
 _MKFS = {
     EXT4: ("mkfs.ext4", "-q", "-m0", "-b4096", "-Enodiscard,lazy_itable_init,lazy_journal_init"),
     XFS: ("mkfs.xfs", "-q", "-K"),
-    BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=dup"),  # with "single", a full one has no room for a snapshot
+    BTRFS: ("mkfs.btrfs", "-q", "-K", "--metadata=dup"),  # with "single", a full volume cannot take a snapshot
 }
-# Features that newer versions of mkfs.xfs turn on, by the version that first knows each. With one of them, a host
+# Features that newer versions of mkfs.xfs turn on, by the version that introduced each. With any of them, a host
 # with an older kernel could not mount its copy of the volume.
 _XFS_FEATURES_OFF = {
     (5, 19): ("-i", "nrext64=0"),
@@ -52,7 +52,8 @@ POINT = ".point"
 
 
 class Image(Driver):
-    _guarded = False  # its reserved space was checked; an earlier version may have mounted it
+    # Whether the image's reserved space was checked. It starts False, since an earlier version may have mounted it.
+    _guarded = False
 
     @property
     def _image(self) -> Path:
@@ -142,11 +143,11 @@ class Image(Driver):
 
     async def _attach(self, image: Path, target: Path) -> None:
         if not await trio.to_thread.run_sync(os.path.ismount, target):
-            mount = image, target, self.volume.storage.file_system, _OPTIONS[self.volume.storage.file_system]
+            arguments = image, target, self.volume.storage.file_system, _OPTIONS[self.volume.storage.file_system]
             try:
-                await trio.to_thread.run_sync(mount_image, *mount, self._mounting)
+                await trio.to_thread.run_sync(mount_image, *arguments, self._mounting)
             except InUse:
-                if not await mount_attached(*mount):
+                if not await mount_attached(*arguments):
                     raise
             self._guarded = False
         if not self._guarded:
@@ -176,12 +177,12 @@ class Image(Driver):
 
         await trio.to_thread.run_sync(blocking)
 
-    async def _settle(self, fresh: Path, place: Path) -> None:
-        await trio.to_thread.run_sync(durable.replace, fresh, place)
+    async def _settle(self, source: Path, target: Path) -> None:
+        await trio.to_thread.run_sync(durable.replace, source, target)
 
 
 async def make_file_system(file_system: str, image: Path) -> None:
-    """Formats a new file, which therefore is not mounted."""
+    """Formats an image file, which must be new and so cannot be mounted."""
     features = xfs_options(await run(["mkfs.xfs", "-V"])) if file_system == XFS else []
     command: Command = [*_MKFS[file_system], *features, image]
     try:
@@ -197,7 +198,7 @@ async def make_file_system(file_system: str, image: Path) -> None:
 
 
 def xfs_options(version_text: str) -> list[str]:
-    """Returns the options with which that version of mkfs.xfs makes a file system that Linux 5.15 mounts."""
+    """Returns the options that make this version of mkfs.xfs create a file system that Linux 5.15 can mount."""
     version = tuple(map(int, re.findall(r"\d+", version_text)[:2]))
     return [option for since, options in _XFS_FEATURES_OFF.items() if version >= since for option in options]
 

@@ -17,7 +17,7 @@ from storage.mount_sources import checked_folder
 from storage.mounting import MS_NODEV, MS_REMOUNT, Command, mount
 
 _TAR = ("tar", "--numeric-owner", "--xattrs", "--xattrs-include=*", "--file=-", "--directory")
-# ACLs come as extended attributes: with --acls, tar would look up the names of their users on this host.
+# ACLs are restored as extended attributes, because with --acls tar would look up their user names on this host.
 _EXTRACT = (
     "--extract",
     "--ignore-zeros",
@@ -25,7 +25,7 @@ _EXTRACT = (
     "--xattrs-exclude=trusted.SGI_ACL_*",
     "--warning=no-timestamp",
 )
-# tar only warns of an attribute that the file system does not take.
+# Turns warnings into failures, since tar only warns if the file system rejects an attribute.
 _WARNINGS_FAIL = ("sh", "-c", 'said=$("$@" 2>&1) && test -z "$said" || { echo "$said" >&2; exit 1; }', "sh")
 _INCOMING = ".incoming"
 _RECEIVED = ".received"
@@ -67,10 +67,10 @@ class Local(Driver):
     async def restore(self, point: str) -> None:
         def blocking() -> None:
             for name in CONTENT:
-                fresh = self.folder / _RECEIVED / name
-                if fresh.exists() and not fresh.is_symlink():
+                received_path = self.folder / _RECEIVED / name
+                if received_path.exists() and not received_path.is_symlink():
                     erase.remove_superseded(self.folder / name)
-                    fresh.replace(self.folder / name)
+                    received_path.replace(self.folder / name)
             durable.sync(self.folder)
 
         await trio.to_thread.run_sync(blocking)

@@ -53,7 +53,7 @@ class Tracked(Image):
     async def mark(self, point: str) -> None:
         if point.endswith(marks.FINAL):
             await self.unmount()
-        await self._call_if_tracked("sync")  # or what is still in the cache would be sent with the next point again
+        await self._call_if_tracked("sync")  # otherwise cached writes would be sent again with the next point
         await self._edit(add=point)
 
     async def points(self) -> Collection[str]:
@@ -72,7 +72,7 @@ class Tracked(Image):
         await self._edit(keep=[*names])
 
     async def restore(self, point: str) -> None:
-        if not self._image.exists() and self._point(point).exists():  # it got its copies in the middle of a move
+        if not self._image.exists() and self._point(point).exists():  # copies were turned on during a move
             await self._settle(self._point(point), self._image)
         await run(self._receiver("recover"))
         await self.keep_points([point] if point.endswith(marks.FINAL) else [])
@@ -136,11 +136,11 @@ class Tracked(Image):
         """Calls the tracker if there is one, and returns whether there was."""
 
         def blocking() -> bool:
-            found = False
+            has_tracker = False
             with contextlib.suppress(StorageFailure, OSError), client.connected(self._image, self.mount_point) as call:
-                found = True
+                has_tracker = True
                 call(method)
-            return found
+            return has_tracker
 
         return await trio.to_thread.run_sync(blocking)
 

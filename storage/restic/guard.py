@@ -1,11 +1,13 @@
 """Supervises restic, using only the standard library: `python guard.py LIFELINE INPUT FOLDER PROGRAM...`.
 
 LIFELINE is a pipe from the daemon. When it closes, restic is interrupted, so that it removes its lock and never
-outlives the daemon. INPUT (or -1) is a second write end of restic's standard input, held until the daemon sends a byte.
-restic takes the end of its input for success, and so must not see one when the daemon dies halfway through a dump.
+outlives the daemon.
 
-restic sees FOLDER (unless empty) read-only and without following links: a task could otherwise swap a folder for a link
-while restic walks through it, and get files of the host into its backup.
+INPUT (or -1) is a second write end of restic's standard input, which stays open until the daemon sends a byte. restic
+treats the end of its input as success, so it must not see one if the daemon dies halfway through a dump.
+
+FOLDER, unless empty, is mounted read-only for restic, with symlinks disabled. Otherwise a task could replace a folder
+with a symlink during restic's walk, and get the host's files into its backup.
 """
 
 import ctypes
@@ -55,18 +57,18 @@ def _start(folder: str, command: list[str]) -> int:
 
 def main() -> int:
     lifeline = int(sys.argv[1])
-    held = int(sys.argv[2])
-    for descriptor in {lifeline, held} - {-1}:
+    input_write_end = int(sys.argv[2])
+    for descriptor in {lifeline, input_write_end} - {-1}:
         os.set_inheritable(descriptor, False)
     child = _start(sys.argv[3], sys.argv[4:])
     os.close(0)  # so that the daemon's writes fail when restic has ended
-    ended = os.pidfd_open(child)
-    while ended not in select.select([lifeline, ended], [], [])[0]:
+    child_pidfd = os.pidfd_open(child)
+    while child_pidfd not in select.select([lifeline, child_pidfd], [], [])[0]:
         if os.read(lifeline, 1):
-            os.close(held)
+            os.close(input_write_end)
             continue
         os.kill(child, signal.SIGINT)
-        if not select.select([ended], [], [], STOP_S_MAX)[0]:
+        if not select.select([child_pidfd], [], [], STOP_S_MAX)[0]:
             os.kill(child, signal.SIGKILL)
         break
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])

@@ -17,6 +17,6 @@ def dig_holes(top: Path) -> None:
             info = path.lstat()
             if not stat.S_ISREG(info.st_mode) or info.st_size < FILE_BYTES_MIN:
                 continue
-            if "security.capability" not in os.listxattr(path):  # which any write removes
+            if "security.capability" not in os.listxattr(path):  # any write would remove this attribute
                 subprocess.run(["fallocate", "--dig-holes", path], check=False, capture_output=True)
                 os.utime(path, ns=(info.st_atime_ns, info.st_mtime_ns))

@@ -34,9 +34,9 @@ MESSAGE_CHARACTERS_MAX = 300
 PIPE_BYTES = 1 << 20
 STOP_S_MAX = 15.0
 _GUARD = Path(__file__).with_name("guard.py")
-_OF_SSH = "subprocess "  # restic's prefix for the output of ssh
+_SSH_PREFIX = "subprocess "  # restic's prefix for the output of ssh
 _ID = re.compile(rb"\b[0-9a-f]{64}\b")
-_FRAME = re.compile(rb"\t\S+\.(go|s):\d+|(main|runtime|[\w.]+\.(com|org)/[\w./-]+)\.[\w.(*)]+")  # of a Go stack trace
+_GO_STACK_FRAME = re.compile(rb"\t\S+\.(go|s):\d+|(main|runtime|[\w.]+\.(com|org)/[\w./-]+)\.[\w.(*)]+")
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy")
 
 Write = Callable[[bytes], Awaitable[None]]
@@ -60,16 +60,17 @@ class Outcome:
     """Collects what restic has written to standard error, and how it ended."""
 
     code: int = 0
-    errors: list[dict[str, Any]] = field(default_factory=list)  # its reports of files that it could not read or write
+    errors: list[dict[str, Any]] = field(default_factory=list)  # JSON reports of files that it could not read or write
     errors_dropped: bool = False  # there were more than ERRORS_MAX
     first: str = ""  # the first error message
-    said: list[str] = field(default_factory=list)  # its last lines, without those reports
+    said: list[str] = field(default_factory=list)  # the last lines of standard error, without the JSON reports
     of_ssh: str = ""  # the last line of ssh's log
-    ids: set[str] = field(default_factory=set)  # that it has mentioned, up to about ERRORS_MAX
-    complained: trio.Event = field(default_factory=trio.Event)
+    ids: set[str] = field(default_factory=set)  # object ids in the output, up to about ERRORS_MAX
+    complained: trio.Event = field(default_factory=trio.Event)  # set at the first error message
 
     async def hear(self, line: bytes) -> None:
-        if _FRAME.fullmatch(line):
+        """Records one line of restic's standard error."""
+        if _GO_STACK_FRAME.fullmatch(line):
             return
         if len(self.ids) < ERRORS_MAX:
             self.ids.update(match.decode() for match in _ID.findall(line))
@@ -82,7 +83,7 @@ class Outcome:
             text = str(cause.get("message", "")) if isinstance(cause, dict) else ""
         elif text := str(report.get("message") or line.decode(errors="replace")).strip():
             self.said = [*self.said[-SAID_LINES_MAX:], text]
-        if text and not self.first and not text.startswith(_OF_SSH):
+        if text and not self.first and not text.startswith(_SSH_PREFIX):
             self.first = text
             self.complained.set()
 
@@ -95,7 +96,7 @@ class Outcome:
     def failure(self, access: BackupAccess, with_first: bool = False) -> ResticFailure:
         """Builds a redacted error. `with_first` adds the first message, for commands that end with only a count."""
         fatal = [line for line in self.said if line.startswith(("Fatal:", "unable to", "error:"))]
-        ssh = [self.of_ssh] if self.of_ssh else [line for line in self.said if line.startswith(_OF_SSH)]
+        ssh = [self.of_ssh] if self.of_ssh else [line for line in self.said if line.startswith(_SSH_PREFIX)]
         text = "; ".join([*ssh[-1:], *(fatal or self.said)[-1:]]) or f"it ended with exit code {self.code}"
         if with_first and self.first not in text:
             text += f"; the first: {self.first}"
@@ -112,8 +113,8 @@ class Outcome:
 def parse_json_line(line: bytes) -> dict[str, Any]:
     """Parses a line as a JSON object. Returns an empty dict for anything else."""
     with contextlib.suppress(ValueError):
-        if isinstance(found := json.loads(line), dict):
-            return found
+        if isinstance(document := json.loads(line), dict):
+            return document
     return {}
 
 
@@ -121,16 +122,16 @@ async def ignore(_data: bytes) -> None:
     """Discards output."""
 
 
-def by_lines(take: Write) -> Write:
-    """Returns a writer that passes each line to `take`, truncating overlong lines."""
-    rest = b""
+def by_lines(on_line: Write) -> Write:
+    """Returns a writer that passes each line to `on_line`, truncating overlong lines."""
+    partial_line = b""
 
     async def write(data: bytes) -> None:
-        nonlocal rest
-        *lines, rest = (rest + data).split(b"\n")
-        rest = rest[:LINE_BYTES_MAX]
+        nonlocal partial_line
+        *lines, partial_line = (partial_line + data).split(b"\n")
+        partial_line = partial_line[:LINE_BYTES_MAX]
         for line in lines:
-            await take(line)
+            await on_line(line)
 
     return write
 
@@ -153,8 +154,8 @@ def _ssh_command(access: BackupAccess, stack: contextlib.ExitStack, outcome: Out
     if access.ssh_key:
         command += ["-oIdentitiesOnly=yes", "-i", stack.enter_context(memory_file(access.ssh_key))]
     if access.known_hosts:
-        known = stack.enter_context(memory_file(access.known_hosts))
-        command += [f"-oUserKnownHostsFile={known}", "-oStrictHostKeyChecking=yes", "-oUpdateHostKeys=no"]
+        known_hosts_path = stack.enter_context(memory_file(access.known_hosts))
+        command += [f"-oUserKnownHostsFile={known_hosts_path}", "-oStrictHostKeyChecking=yes", "-oUpdateHostKeys=no"]
     if access.repository.startswith("sftp://"):
         host = f"ssh://{urlsplit(access.repository).netloc}"
     else:
@@ -210,21 +211,23 @@ async def run(
     outcome = outcome or Outcome()
     with contextlib.ExitStack() as stack:
         options, environment = _settings(access, work, stack, outcome)
-        lifeline, alive = (stack.enter_context(os.fdopen(*end, 0)) for end in zip(os.pipe(), ("rb", "wb"), strict=True))
+        lifeline, lifeline_writer = (
+            stack.enter_context(os.fdopen(*end, 0)) for end in zip(os.pipe(), ("rb", "wb"), strict=True)
+        )
         read_end, write_end = os.pipe()
         input_stream = trio.lowlevel.FdStream(write_end)
         stack.callback(input_stream.close)
-        held = [write_end] if feed is not None else []
-        guard = [sys.executable, "-ISs", str(_GUARD), str(lifeline.fileno()), str(write_end if held else -1)]
+        input_fds = [write_end] if feed is not None else []
+        guard = [sys.executable, "-ISs", str(_GUARD), str(lifeline.fileno()), str(write_end if input_fds else -1)]
         try:
             with contextlib.suppress(OSError):
                 fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
             process = await trio.lowlevel.open_process(
                 [*guard, str(folder or ""), program, *options, *arguments],
-                stdin=read_end if held else subprocess.DEVNULL,
+                stdin=read_end if input_fds else subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
-                pass_fds=[lifeline.fileno(), *held],
+                pass_fds=[lifeline.fileno(), *input_fds],
                 env={**environment, **(variables or {})},
                 cwd=folder.parent if folder else work,
                 start_new_session=True,
@@ -237,16 +240,16 @@ async def run(
                 if feed is not None:
                     await feed(input_stream.send_all)
                     input_stream.close()
-                    alive.write(b"+")
+                    lifeline_writer.write(b"+")
 
         try:
-            return await _attend(process, write_input, output, outcome)
+            return await _communicate(process, write_input, output, outcome)
         finally:
-            alive.close()
-            await _end(process)
+            lifeline_writer.close()
+            await _wait_for_exit(process)
 
 
-async def _attend(
+async def _communicate(
     process: trio.Process, write_input: Callable[[], Awaitable[None]], output: Write, outcome: Outcome
 ) -> Outcome:
     async def read(stream: Any, write: Write) -> None:
@@ -254,19 +257,19 @@ async def _attend(
             await write(data)
 
     try:
-        async with trio.open_nursery() as feeding:
-            feeding.start_soon(write_input)
-            async with trio.open_nursery() as reading:
-                reading.start_soon(read, process.stdout, output)
-                reading.start_soon(read, process.stderr, by_lines(outcome.hear))
+        async with trio.open_nursery() as input_nursery:
+            input_nursery.start_soon(write_input)
+            async with trio.open_nursery() as output_nursery:
+                output_nursery.start_soon(read, process.stdout, output)
+                output_nursery.start_soon(read, process.stderr, by_lines(outcome.hear))
             outcome.code = await process.wait()
-            feeding.cancel_scope.cancel()
+            input_nursery.cancel_scope.cancel()
     except ExceptionGroup as group:
         raise innermost(group) from None
     return outcome
 
 
-async def _end(process: trio.Process) -> None:
+async def _wait_for_exit(process: trio.Process) -> None:
     """Waits for restic to exit while draining its output: a closed pipe would kill it before it removes its lock."""
 
     async def drain(stream: Any) -> None:

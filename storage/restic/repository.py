@@ -27,17 +27,17 @@ from storage.restic.process import Feed, Outcome, ResticFailure, Write, by_lines
 
 T = TypeVar("T")
 
-ANSWER_S_MAX = 180.0  # for what reads or writes only a few small files
-PROBE_S_MAX = 60.0  # for reading one
-RETRY_S_MAX = 15.0  # of a probe that has failed once; since 0.17, restic itself would retry for 15 minutes
+ANSWER_S_MAX = 180.0  # timeout of commands that read or write only a few small files
+PROBE_S_MAX = 60.0  # timeout of the reachability probe, which reads one small file
+RETRY_S_MAX = 15.0  # how long a failed probe may retry; since 0.17, restic itself would retry for 15 minutes
 PROBE_INTERVAL_S = 60.0  # while a transfer makes no progress
 PROBE_FAILURES_MAX = 2
-CHECK_GRACE_S = 3.0  # for a check to end by itself after its first complaint
+CHECK_GRACE_S = 3.0  # how long a check may take to end by itself after its first error
 FOLDER_S_MAX = 30.0
 STALL_S_MAX = 1800.0
 ANSWER_BYTES_MAX = 256 << 20
 IDS_AT_ONCE_MAX = 1000
-PACKS_REPAIRED_MAX = 100  # at a time
+PACKS_REPAIRED_MAX = 100  # per call of `repair`
 _SPARSE_SINCE = (0, 15)
 _REPAIR_SINCE = (0, 17)
 
@@ -74,9 +74,9 @@ class Repository:
         async def give_up() -> None:
             await outcome.complained.wait()
             await trio.sleep(RETRY_S_MAX)
-            retrying.cancel()
+            retry_scope.cancel()
 
-        with trio.CancelScope() as retrying:
+        with trio.CancelScope() as retry_scope:
             config = await _run_watched(
                 give_up, lambda: self._json("cat", "config", seconds_max=PROBE_S_MAX, outcome=outcome)
             )
@@ -85,7 +85,7 @@ class Repository:
 
     async def initialise(self) -> None:
         """Creates the repository. restic refuses if one exists."""
-        await self._answer("init")
+        await self._output_of("init")
 
     async def key_id(self) -> str:
         """Returns the id of the key that the password opens."""
@@ -96,39 +96,41 @@ class Repository:
 
     async def add_key(self, password: str) -> None:
         with process.memory_file(password) as path:
-            await self._answer("key", "add", f"--new-password-file={path}", "--user=fairway", "--host=hosts")
+            await self._output_of("key", "add", f"--new-password-file={path}", "--user=fairway", "--host=hosts")
 
     async def remove_key(self, key_id: str) -> None:
         """Removes a key, which must not be the one in use."""
-        await self._answer("key", "remove", key_id)
+        await self._output_of("key", "remove", key_id)
 
     async def snapshots(self) -> list[BackupSnapshot]:
         """Returns the snapshots that Fairway has made, oldest first."""
         if not is_folder(self._access.repository):
             await self.identify()
-        listed = await self._json("snapshots", f"--tag={tags.OURS}")
-        return tags.merge_dumps(map(tags.snapshot_of, listed or ()))
+        entries = await self._json("snapshots", f"--tag={tags.OURS}")
+        return tags.merge_dumps(map(tags.snapshot_of, entries or ()))
 
     async def stored_bytes(self, cluster_id: str, tenant: str) -> int:
         """Returns the compressed size of a tenant's snapshots, counting shared data once."""
         await self.identify()
-        chosen = ",".join(tags.tags_of(BackupSnapshot(cluster_id=cluster_id, tenant=tenant)))
-        found = await self._json("stats", "--mode=raw-data", f"--tag={chosen}", seconds_max=STALL_S_MAX)
-        return int(found["total_size"])
+        tag_filter = ",".join(tags.tags_of(BackupSnapshot(cluster_id=cluster_id, tenant=tenant)))
+        statistics = await self._json("stats", "--mode=raw-data", f"--tag={tag_filter}", seconds_max=STALL_S_MAX)
+        return int(statistics["total_size"])
 
     async def unreadable_snapshots(self) -> list[str]:
         """Returns the ids of snapshots whose own file is damaged, which restic omits or serves from its cache."""
-        before = await self._list("snapshots")
-        read = await self._json("snapshots", "--no-cache", seconds_max=STALL_S_MAX)
-        missed = before - {snapshot["id"] for snapshot in read or ()}
-        return sorted(missed and missed & await self._list("snapshots"))  # others were removed meanwhile
+        listed_ids = await self._list("snapshots")
+        readable = await self._json("snapshots", "--no-cache", seconds_max=STALL_S_MAX)
+        unreadable_ids = listed_ids - {snapshot["id"] for snapshot in readable or ()}
+        return sorted(
+            unreadable_ids and unreadable_ids & await self._list("snapshots")
+        )  # others were removed meanwhile
 
     async def back_up_folder(
         self,
         folder: Path,
         labels: BackupSnapshot,
         zone: str,
-        tell: Progress,
+        on_progress: Progress,
         exclude: Sequence[str] = (),
         reread: bool = False,
     ) -> BackupResult:
@@ -139,10 +141,10 @@ class Repository:
         top = literal_pattern(str(await trio.Path(folder).resolve()))
         options = [*(f"--exclude={top}/{pattern}" for pattern in exclude), *["--force"] * reread]
         stall = trio.move_on_after(STALL_S_MAX)
-        return await self._back_up([*options, folder.name], labels, zone, tell, stall, folder=folder)
+        return await self._back_up([*options, folder.name], labels, zone, on_progress, stall, folder=folder)
 
     async def back_up_stream(
-        self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, tell: Progress
+        self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, on_progress: Progress
     ) -> BackupResult:
         """Backs up what `feed` writes. A snapshot is created only if `feed` returns."""
         stall = trio.CancelScope()
@@ -158,24 +160,26 @@ class Repository:
             await feed(timed)
             stall.deadline = trio.current_time() + STALL_S_MAX
 
-        return await self._back_up(["--stdin", f"--stdin-filename={name}"], labels, zone, tell, stall, feed=timed_feed)
+        return await self._back_up(
+            ["--stdin", f"--stdin-filename={name}"], labels, zone, on_progress, stall, feed=timed_feed
+        )
 
     async def _back_up(
         self,
         source: Sequence[str],
         labels: BackupSnapshot,
         zone: str,
-        tell: Progress,
+        on_progress: Progress,
         stall: trio.CancelScope,
-        **more: Any,
+        **run_options: Any,
     ) -> BackupResult:
         """Runs a backup, extending the deadline of `stall` whenever there is progress."""
         await self.check_folder()
         result = BackupResult()
-        done = (0, 0, 0)
+        progress = (0, 0, 0)
 
-        async def hear(line: bytes) -> None:
-            nonlocal done
+        async def on_line(line: bytes) -> None:
+            nonlocal progress
             fields = parse_json_line(line)
             if fields.get("message_type") == "summary" and fields.get("snapshot_id"):
                 result.snapshot.CopyFrom(labels)
@@ -184,27 +188,32 @@ class Repository:
                 result.files = result.snapshot.files = fields["total_files_processed"]
                 result.bytes = result.snapshot.bytes = fields["total_bytes_processed"]
             elif (
-                now := (fields.get("bytes_done", 0), fields.get("total_bytes", 0), fields.get("files_done", 0))
-            ) != done:
-                done, stall.deadline = now, max(stall.deadline, trio.current_time() + STALL_S_MAX)
-                tell(*now[:2])
+                new_progress := (fields.get("bytes_done", 0), fields.get("total_bytes", 0), fields.get("files_done", 0))
+            ) != progress:
+                progress = new_progress
+                stall.deadline = max(stall.deadline, trio.current_time() + STALL_S_MAX)
+                on_progress(*new_progress[:2])
 
-        named = [f"--host={labels.cluster_name}", *(f"--tag={tag}" for tag in tags.tags_of(labels))]
-        arguments = ["backup", "--json", "--cleanup-cache", *named, *source]
+        label_options = [f"--host={labels.cluster_name}", *(f"--tag={tag}" for tag in tags.tags_of(labels))]
+        arguments = ["backup", "--json", "--cleanup-cache", *label_options, *source]
         variables = {"TZ": zone or "UTC"}
         started_ms = clock.unix_ms()
         with stall:
-            outcome = await self._transfer(arguments, by_lines(hear), lambda: done, variables=variables, **more)
+            outcome = await self._transfer(
+                arguments, by_lines(on_line), lambda: progress, variables=variables, **run_options
+            )
         if stall.cancelled_caught:
             raise ResticFailure(f"restic has made no progress for {STALL_S_MAX / 60:.0f} minutes")
         if outcome.code not in (0, process.INCOMPLETE) or not result.snapshot.id:
             raise outcome.failure(self._access)
         if outcome.code:
-            await trio.to_thread.run_sync(_judge_errors, outcome, more.get("folder") or self._work, started_ms, result)
+            await trio.to_thread.run_sync(
+                _judge_errors, outcome, run_options.get("folder") or self._work, started_ms, result
+            )
         return result
 
     async def restore(
-        self, snapshot_id: str, into: Path, tell: Progress, exclude: Sequence[str] = (), only: str = ""
+        self, snapshot_id: str, into: Path, on_progress: Progress, exclude: Sequence[str] = (), only: str = ""
     ) -> None:
         """Restores a snapshot into a folder that nobody else writes to, without syncing. May also raise NoSpace.
 
@@ -212,16 +221,24 @@ class Repository:
         """
         sparse = await self._version() >= _SPARSE_SINCE
         done_bytes = 0
-        chosen = [f"--include={literal_pattern(only)}"] if only else [f"--exclude={pattern}" for pattern in exclude]
+        filters = [f"--include={literal_pattern(only)}"] if only else [f"--exclude={pattern}" for pattern in exclude]
 
-        async def hear(line: bytes) -> None:
+        async def on_line(line: bytes) -> None:
             nonlocal done_bytes
             if report := parse_json_line(line):
-                tell(done_bytes := report.get("bytes_restored", 0), report.get("total_bytes", 0))
+                on_progress(done_bytes := report.get("bytes_restored", 0), report.get("total_bytes", 0))
 
         await self.check_folder()
-        arguments = ["restore", "--no-lock", "--json", *["--sparse"] * sparse, *chosen, f"--target={into}", snapshot_id]
-        outcome = await self._transfer(arguments, by_lines(hear), lambda: done_bytes)
+        arguments = [
+            "restore",
+            "--no-lock",
+            "--json",
+            *["--sparse"] * sparse,
+            *filters,
+            f"--target={into}",
+            snapshot_id,
+        ]
+        outcome = await self._transfer(arguments, by_lines(on_line), lambda: done_bytes)
         if outcome.code and await trio.to_thread.run_sync(is_full, into):
             raise NoSpace("no space is left for the backup")
         if outcome.code:
@@ -233,35 +250,35 @@ class Repository:
         """Writes one file, or a folder as a tar archive. The output is complete only if this returns."""
         done_bytes = 0
 
-        async def counting(data: bytes) -> None:
+        async def write_and_count(data: bytes) -> None:
             nonlocal done_bytes
             done_bytes += len(data)
             await write(data)
 
         await self.check_folder()
-        outcome = await self._transfer(["dump", "--no-lock", snapshot_id, path], counting, lambda: done_bytes)
+        outcome = await self._transfer(["dump", "--no-lock", snapshot_id, path], write_and_count, lambda: done_bytes)
         if outcome.code:
             raise outcome.failure(self._access)
 
-    async def files(self, snapshot_id: str, take: Callable[[str, int], None]) -> None:
-        """Calls `take` with the path and size of each regular file."""
+    async def files(self, snapshot_id: str, on_file: Callable[[str, int], None]) -> None:
+        """Calls `on_file` with the path and size of each regular file."""
 
-        async def hear(line: bytes) -> None:
+        async def on_line(line: bytes) -> None:
             if (report := parse_json_line(line)).get("type") == "file":
-                take(report["path"], report.get("size", 0))
+                on_file(report["path"], report.get("size", 0))
 
-        await self._run(["ls", "--no-lock", "--json", snapshot_id], by_lines(hear))
+        await self._run(["ls", "--no-lock", "--json", snapshot_id], by_lines(on_line))
 
     async def unlock(self) -> None:
         """Removes the locks that restic finds stale: after 30 minutes, or if their process on this host is gone."""
-        await self._answer("unlock")
+        await self._output_of("unlock")
 
     async def mark_incomplete(self, snapshot: BackupSnapshot) -> None:
-        await self._answer("tag", f"--add={tags.INCOMPLETE}", f"--remove=series={snapshot.series}", snapshot.id)
+        await self._output_of("tag", f"--add={tags.INCOMPLETE}", f"--remove=series={snapshot.series}", snapshot.id)
 
     async def forget(self, snapshot_ids: Sequence[str]) -> None:
         for start in range(0, len(snapshot_ids), IDS_AT_ONCE_MAX):
-            await self._answer("forget", *snapshot_ids[start : start + IDS_AT_ONCE_MAX])
+            await self._output_of("forget", *snapshot_ids[start : start + IDS_AT_ONCE_MAX])
 
     async def prune(self) -> None:
         """Deletes unused data, starting with wholly unused packs because repacking needs free space."""
@@ -298,21 +315,24 @@ class Repository:
 
     async def _list(self, kind: str) -> set[str]:
         await self.check_folder()
-        return {*(await self._answer("list", kind, "--no-lock", seconds_max=STALL_S_MAX)).decode().split()}
+        return {*(await self._output_of("list", kind, "--no-lock", seconds_max=STALL_S_MAX)).decode().split()}
 
     async def repair(self, suspects: Collection[str]) -> list[str]:
-        """Makes restic forget the data that are lost, so that the next backup stores them again. `suspects`: ids from a
-        failed check. Returns the corrupt packs among them that restic still relies on."""
-        repairs = await self._version() >= _REPAIR_SINCE
-        present = await self.packs()
-        command = ("repair", "index") if repairs else ("rebuild-index",)
+        """Makes restic forget lost data, so that the next backup stores them again.
+
+        `suspects` are the ids that a failed check mentioned. Returns the corrupt packs among them that restic still
+        relies on.
+        """
+        has_repair_command = await self._version() >= _REPAIR_SINCE
+        existing_packs = await self.packs()
+        command = ("repair", "index") if has_repair_command else ("rebuild-index",)
         try:
             await self._maintain(*command)
         except ResticFailure:
             await self._maintain(*command, "--read-all-packs")  # the index itself may be damaged
-        packs = sorted(present.intersection(suspects))
+        packs = sorted(existing_packs.intersection(suspects))
         corrupt = [pack for pack in packs[:PACKS_REPAIRED_MAX] if await self._is_corrupt(pack)]
-        if not (corrupt and repairs):
+        if not (corrupt and has_repair_command):
             return corrupt
         try:
             await self._maintain("repair", "packs", *corrupt)  # saves what can still be read of them
@@ -343,57 +363,62 @@ class Repository:
         return True
 
     async def _version(self) -> tuple[int, int]:
-        found = re.search(rb"(\d+)\.(\d+)", await self._answer("version"))
-        return (int(found[1]), int(found[2])) if found else (0, 0)
+        match = re.search(rb"(\d+)\.(\d+)", await self._output_of("version"))
+        return (int(match[1]), int(match[2])) if match else (0, 0)
 
     async def _maintain(self, *arguments: str, outcome: Outcome | None = None) -> None:
         if (outcome := await self._transfer(arguments, ignore, lambda: None, outcome=outcome)).code:
             raise outcome.failure(self._access, with_first=True)
 
     async def _transfer(
-        self, arguments: Sequence[str], output: Write, progress: Callable[[], object], **more: Any
+        self, arguments: Sequence[str], output: Write, progress: Callable[[], object], **run_options: Any
     ) -> Outcome:
-        """Runs a command that may take hours. It fails if `progress` stands still and the repository cannot be reached:
-        restic would wait for a silent server for ever."""
+        """Runs a command that may take hours.
+
+        Fails if `progress` stops changing and the repository cannot be reached, because restic would wait forever for a
+        silent server.
+        """
 
         async def probe() -> None:
             failures = 0
             while True:
-                before = progress()
+                last_progress = progress()
                 await trio.sleep(PROBE_INTERVAL_S)
                 try:
-                    if progress() == before:
+                    if progress() == last_progress:
                         await self.identify()
                     failures = 0
                 except ResticFailure:
-                    if (failures := failures + 1 if progress() == before else 0) >= PROBE_FAILURES_MAX:
+                    if (failures := failures + 1 if progress() == last_progress else 0) >= PROBE_FAILURES_MAX:
                         raise
 
-        return await _run_watched(probe, lambda: process.run(self._access, self._work, arguments, output, **more))
+        return await _run_watched(
+            probe, lambda: process.run(self._access, self._work, arguments, output, **run_options)
+        )
 
-    async def _json(self, *arguments: str, **more: Any) -> Any:
+    async def _json(self, *arguments: str, **run_options: Any) -> Any:
         """Runs a command and parses its JSON. It takes no lock, so it works after a power cut and on a full disk."""
         await self.check_folder()
-        answer = await self._answer(*arguments, "--no-lock", "--json", **more)
+        output = await self._output_of(*arguments, "--no-lock", "--json", **run_options)
         try:
-            return await trio.to_thread.run_sync(json.loads, answer or b"null")
+            return await trio.to_thread.run_sync(json.loads, output or b"null")
         except ValueError as error:
             raise ResticFailure(f"the answer of `restic {arguments[0]}` cannot be read") from error
 
-    async def _answer(
+    async def _output_of(
         self, *arguments: str, seconds_max: float = ANSWER_S_MAX, outcome: Outcome | None = None
     ) -> bytes:
-        answer = bytearray()
+        output = bytearray()
         outcome = outcome or Outcome()
 
-        async def keep(data: bytes) -> None:
-            answer.extend(data)
-            if len(answer) > ANSWER_BYTES_MAX:
+        async def collect(data: bytes) -> None:
+            output.extend(data)
+            if len(output) > ANSWER_BYTES_MAX:
                 raise ResticFailure(f"the answer of `restic {arguments[0]}` is too long")
 
         with trio.move_on_after(seconds_max):
-            await self._run(arguments, keep, outcome)
-            return bytes(answer)
+            await self._run(arguments, collect, outcome)
+            return bytes(output)
         cause = f" ({outcome.failure(self._access)})" if outcome.said else ""
         raise ResticFailure(f"the repository has not answered for {seconds_max:.0f} s{cause}")
 
@@ -427,13 +452,13 @@ def _judge_errors(outcome: Outcome, folder: Path, started_ms: int, result: Backu
         if code == errno.ENOENT:
             return True
         try:
-            born_ns = birth_time_ns(folder.parent / str(report.get("item", "")))
+            created_ns = birth_time_ns(folder.parent / str(report.get("item", "")))
         except OSError as error:
             return error.errno in (errno.ENOENT, errno.ENOTDIR)
-        return code is None and born_ns is not None and born_ns // 10**6 > started_ms
+        return code is None and created_ns is not None and created_ns // 10**6 > started_ms
 
     unread = [str(report.get("item", "")) for report in outcome.errors if not vanished(report)]
     if unread or outcome.errors_dropped or not outcome.errors:
-        first = f", such as {unread[0].removeprefix(str(folder)).removeprefix(folder.name)[:200]!r}" if unread else ""
-        result.error = f"some files could not be read{first}"
+        example = f", such as {unread[0].removeprefix(str(folder)).removeprefix(folder.name)[:200]!r}" if unread else ""
+        result.error = f"some files could not be read{example}"
         result.snapshot.incomplete = True

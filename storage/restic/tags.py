@@ -9,12 +9,12 @@ from typing import Any
 from proto.data_backups_pb2 import BackupSnapshot
 from spec.volumes.backups import FILES
 
-OURS = "fairway"
+OURS = "fairway"  # the tag of every snapshot that Fairway makes
 INCOMPLETE = "incomplete"
 MANUAL = "manual"
 BEHIND = "behind"
 _NUMBERS = {"stamp": "stamp_unix_ms", "disk": "disk_bytes"}
-_DIGITS_MAX = 18  # that fit into 64 bits
+_DIGITS_MAX = 18  # decimal digits that always fit into 64 bits
 _FIELDS = {"cluster": "cluster_id"} | {name: name for name in ("kind", "tenant", "volume", "series", "history", "link")}
 
 
@@ -26,20 +26,20 @@ def tags_of(snapshot: BackupSnapshot) -> list[str]:
     values = {key: value for key, name in (_FIELDS | _NUMBERS).items() if (value := getattr(snapshot, name))}
     if snapshot.kind == FILES:
         values["files-of"] = values.pop("volume", "")
-    named = (f"{key}={value}" for key, value in values.items())
+    pairs = (f"{key}={value}" for key, value in values.items())
     flags = [MANUAL] * snapshot.manual + [BEHIND] * snapshot.behind
-    return [OURS, *named, *flags, *(f"image={digest}" for digest in snapshot.images)]
+    return [OURS, *pairs, *flags, *(f"image={digest}" for digest in snapshot.images)]
 
 
-def snapshot_of(listed: Mapping[str, Any]) -> BackupSnapshot:
+def snapshot_of(entry: Mapping[str, Any]) -> BackupSnapshot:
     """Parses an entry of `restic snapshots --json`."""
-    tags = listed.get("tags") or ()
-    unix_ms = int(datetime.fromisoformat(listed["time"]).timestamp() * 1000)
-    snapshot = BackupSnapshot(id=listed["id"], unix_ms=unix_ms, cluster_name=listed.get("hostname", ""))
+    tags = entry.get("tags") or ()
+    unix_ms = int(datetime.fromisoformat(entry["time"]).timestamp() * 1000)
+    snapshot = BackupSnapshot(id=entry["id"], unix_ms=unix_ms, cluster_name=entry.get("hostname", ""))
     snapshot.incomplete = INCOMPLETE in tags
     snapshot.manual = MANUAL in tags
     snapshot.behind = BEHIND in tags
-    summary = listed.get("summary") or {}  # since restic 0.17
+    summary = entry.get("summary") or {}  # since restic 0.17
     snapshot.bytes = summary.get("total_bytes_processed", 0)
     snapshot.files = summary.get("total_files_processed", 0)
     for key, _, value in (tag.partition("=") for tag in tags):
@@ -54,9 +54,9 @@ def snapshot_of(listed: Mapping[str, Any]) -> BackupSnapshot:
 
 def merge_dumps(snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
     """Returns the backups, oldest first, merging each dump with its files. A dump that lacks them is incomplete."""
-    found = sorted(snapshots, key=lambda snapshot: snapshot.unix_ms)
-    files = {snapshot.link: snapshot for snapshot in found if snapshot.kind == FILES}
-    backups = [snapshot for snapshot in found if snapshot.kind != FILES]
+    by_time = sorted(snapshots, key=lambda snapshot: snapshot.unix_ms)
+    files = {snapshot.link: snapshot for snapshot in by_time if snapshot.kind == FILES}
+    backups = [snapshot for snapshot in by_time if snapshot.kind != FILES]
     for snapshot in backups:
         if snapshot.link in files:
             join(snapshot, files[snapshot.link])

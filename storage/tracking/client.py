@@ -17,7 +17,7 @@ from typing import Any
 from proto.process.child_program import python_command
 from storage.errors import NoTracker, StorageFailure
 
-ANSWER_S_MAX = 600.0  # it may have to sync the file system
+ANSWER_S_MAX = 600.0  # the tracker may have to sync the file system
 READY = "ready"
 
 Call = Callable[..., Any]  # takes the name of a method of tracker.Session, and its arguments by name
@@ -39,7 +39,7 @@ def socket_path(image: Path, mount_point: Path) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def starting(image: Path, mount_point: Path, device: str) -> Iterator[None]:
-    """Starts a tracker. After the block, it ends as soon as the device is not mounted."""
+    """Starts a tracker. Once the `with` block has ended, the tracker exits as soon as the device is not mounted."""
     program = python_command("fairway-tracker", "storage.tracking.tracker", str(image), str(mount_point), device)
     command = ["setsid", "--fork", *program]
     pipe = subprocess.PIPE
@@ -55,6 +55,7 @@ def starting(image: Path, mount_point: Path, device: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def connected(image: Path, mount_point: Path) -> Iterator[Call]:
+    """Yields a function that calls the image's tracker. Raises NoTracker if it is not running."""
     with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as answers:
 
         def call(method: str, **arguments: object) -> Any:

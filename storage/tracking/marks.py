@@ -17,8 +17,8 @@ from storage.errors import StorageFailure
 from storage.image_files import lock_detached
 from storage.tracking.blocks import Blocks
 
-# Ends the name of a point that is made and sent while the image is unmounted. Only such a point has the same content
-# on every host. Any other stands for whatever state the image had when its transfer ended.
+# The suffix of a point that is made and sent while the image is unmounted. Only such a point has the same content on
+# every host. Any other stands for whatever state the image had when its transfer ended.
 FINAL = "-final"
 LOST = "the list of its changed blocks was lost, so it is sent in full"
 _FILE = "changes.json"
@@ -65,9 +65,9 @@ def editing(image: Path) -> Iterator[Marks]:
     """Yields the points of an unmounted image, and saves them if one was added or removed."""
     with lock_detached(image, shared=True) as file:
         marks = load(image.parent, file)
-        before = {*marks}
+        old_names = {*marks}
         yield marks
-        if marks.keys() != before:
+        if marks.keys() != old_names:
             save(image.parent, file, marks)
 
 

@@ -27,7 +27,7 @@ Parts = Iterable[tuple[int, bytes]]  # offsets and their data
 
 
 def receive(folder: Path, size_bytes: str, parent: str) -> None:
-    with contextlib.suppress(StorageFailure, OSError):  # then the old copy is of no use
+    with contextlib.suppress(StorageFailure, OSError):  # if patching fails, the old copy is unusable
         _patch(folder)
     _clear(folder)
     with (folder / INCOMING).open("xb", CHUNK_BYTES) as incoming:
@@ -49,33 +49,33 @@ def receive(folder: Path, size_bytes: str, parent: str) -> None:
 def _write_journal(image: int, journal: stream.Spool, is_full: bool) -> None:
     """Journals the stream. For a full one it keeps only the differences, so the pool needs no room for two images."""
     journal.write(stream.MAGIC)
-    reached = 0  # below it, the journal may already differ from the image
+    journal_end = 0  # below this offset, the journal may already differ from the image
     for offset, length, data in stream.ranges(sys.stdin.buffer, os.fstat(image).st_size):
-        parts: Parts = [(offset, data)] if data or not length else _zeros(image, offset, offset + length)
-        if is_full and length and offset >= reached:
-            parts = _differences(image, parts)
-        for at, kept in parts:
-            journal.write(RANGE.pack(at, len(kept), bool(kept)) + kept)
-        reached = max(reached, offset + length)
+        chunks: Parts = [(offset, data)] if data or not length else _zeros(image, offset, offset + length)
+        if is_full and length and offset >= journal_end:
+            chunks = _differences(image, chunks)
+        for chunk_offset, chunk in chunks:
+            journal.write(RANGE.pack(chunk_offset, len(chunk), bool(chunk)) + chunk)
+        journal_end = max(journal_end, offset + length)
 
 
 def _zeros(image: int, start: int, end: int) -> Parts:
     """Yields zeros for the parts of a range in which the image has data."""
-    for first, last, _ in data_ranges(image, start):
-        if first >= end:
+    for data_start, data_end, _ in data_ranges(image, start):
+        if data_start >= end:
             return
-        for offset in range(first, min(last, end), CHUNK_BYTES):
-            yield offset, bytes(min(CHUNK_BYTES, min(last, end) - offset))
+        for offset in range(data_start, min(data_end, end), CHUNK_BYTES):
+            yield offset, bytes(min(CHUNK_BYTES, min(data_end, end) - offset))
 
 
-def _differences(image: int, parts: Parts) -> Parts:
-    """Yields the blocks of `parts` that the image does not have."""
-    for offset, new in parts:
+def _differences(image: int, chunks: Parts) -> Parts:
+    """Yields the blocks of `chunks` that the image does not have."""
+    for offset, new in chunks:
         if (old := os.pread(image, len(new), offset)) == new:
             continue
-        for at in range(0, len(new), BLOCK_BYTES):
-            if (block := new[at : at + BLOCK_BYTES]) != old[at : at + BLOCK_BYTES]:
-                yield offset + at, block
+        for start in range(0, len(new), BLOCK_BYTES):
+            if (block := new[start : start + BLOCK_BYTES]) != old[start : start + BLOCK_BYTES]:
+                yield offset + start, block
 
 
 def commit(folder: Path, point: str) -> None:
@@ -94,7 +94,7 @@ def is_patching(folder: Path) -> bool:
 
 
 def recover(folder: Path) -> None:
-    """Finishes an update that has begun to change the image, and removes what any other has left."""
+    """Finishes an update that has begun to change the image, and removes the leftovers of any other update."""
     _patch(folder)
     _clear(folder)
 

@@ -29,7 +29,7 @@ from storage.tracking.blocks import Blocks, Span
 READERS = 4
 LAST_ROUND_BYTES = 1 << 20
 LAST_ROUND_BYTES_MAX = 1 << 30
-SHRINKING = 0.7  # a round is worth making if it has at most this share of the one before
+SHRINKING = 0.7  # another round is worthwhile if it is at most this fraction of the previous one
 PAUSE_S_MAX = 1.0
 BETWEEN_PAUSES_S = 0.05
 PAUSES_MAX = 30
@@ -38,7 +38,7 @@ Write = Callable[[bytes], object]
 
 
 class Reader:
-    """Bypasses the page cache, which a loop device with direct I/O does not keep up to date."""
+    """Reads an image with direct I/O, since a loop device with direct I/O does not keep the page cache up to date."""
 
     def __init__(self, image: Path) -> None:
         try:
@@ -54,13 +54,13 @@ class Reader:
         return os.fstat(self._file).st_size
 
     def copy_all(self, write: Write) -> None:
-        done = 0
+        position = 0
         size_bytes = self.size_bytes
         for start, end, _ in itertools.chain(data_ranges(self._file), [(size_bytes, size_bytes, True)]):
-            if start > done:
-                write(RANGE.pack(done, start - done, False))
+            if start > position:
+                write(RANGE.pack(position, start - position, False))
             blocks = Blocks()
-            done = end
+            position = end
             blocks.add(start, end - start)
             self.copy(blocks, write)
 
@@ -73,23 +73,23 @@ class Reader:
                 if time.monotonic() > until_s:
                     return
 
-        reading: collections.deque[Future[bytes]] = collections.deque()
-        late: list[Span] = []
+        pending_reads: collections.deque[Future[bytes]] = collections.deque()
+        overdue_spans: list[Span] = []
         for batch in _batches(spans()):
-            reading.append(self._threads.submit(self._read, batch, until_s, late))
-            if len(reading) > READERS:
-                write(reading.popleft().result())
-        for future in reading:
+            pending_reads.append(self._threads.submit(self._read, batch, until_s, overdue_spans))
+            if len(pending_reads) > READERS:
+                write(pending_reads.popleft().result())
+        for future in pending_reads:
             write(future.result())
-        for span in late:
+        for span in overdue_spans:
             blocks.add(*span)
 
-    def _read(self, batch: list[Span], until_s: float, late: list[Span]) -> bytes:
+    def _read(self, batch: list[Span], until_s: float, overdue_spans: list[Span]) -> bytes:
         aligned = memoryview(mmap.mmap(-1, CHUNK_BYTES, mmap.MAP_PRIVATE))
         parts = []
         for offset, length in batch:
             if time.monotonic() > until_s:
-                late.append((offset, length))
+                overdue_spans.append((offset, length))
                 continue
             count = os.preadv(self._file, [aligned[:length]], offset)
             if not count or (count < length and offset + count != self.size_bytes):
@@ -101,17 +101,17 @@ class Reader:
 def _batches(spans: Iterable[Span]) -> Iterator[list[Span]]:
     """Cuts and joins spans into lists of CHUNK_BYTES each."""
     batch = []
-    room = CHUNK_BYTES
+    free_bytes = CHUNK_BYTES
     for offset, length in spans:
         end = offset + length
-        while count := min(end - offset, room):
+        while count := min(end - offset, free_bytes):
             batch.append((offset, count))
             offset = offset + count
-            room = room - count
-            if not room:
+            free_bytes = free_bytes - count
+            if not free_bytes:
                 yield batch
                 batch = []
-                room = CHUNK_BYTES
+                free_bytes = CHUNK_BYTES
     if batch:
         yield batch
 
@@ -126,15 +126,15 @@ class LiveCopy:
 
     def catch_up(self, write: Write) -> bool:
         """Copies in rounds, as long as the backlog keeps shrinking."""
-        before_bytes = math.inf
+        previous_bytes = math.inf
         while True:
             self._tracker("sync")
             if self._collect():
                 return True
             size_bytes = self._unsent.size_bytes
-            if before_bytes <= LAST_ROUND_BYTES or size_bytes > SHRINKING * before_bytes:
+            if previous_bytes <= LAST_ROUND_BYTES or size_bytes > SHRINKING * previous_bytes:
                 return False
-            before_bytes = size_bytes
+            previous_bytes = size_bytes
             self._reader.copy(self._unsent, write)
 
     def finish(self, write: Write) -> bool:
@@ -160,7 +160,7 @@ class LiveCopy:
 
 def _send_mounted(reader: Reader, image: Path, mount_point: Path, point: str, parent: str) -> None:
     out = sys.stdout.buffer
-    with tempfile.SpooledTemporaryFile(stream.UNCHECKED_BYTES_MAX, dir=str(image.parent)) as rest:
+    with tempfile.SpooledTemporaryFile(stream.UNCHECKED_BYTES_MAX, dir=str(image.parent)) as spool_file:
         with client.connected(image, mount_point) as tracker:
             tracker("begin", point=point, parent=parent)
             if not parent:
@@ -168,11 +168,11 @@ def _send_mounted(reader: Reader, image: Path, mount_point: Path, point: str, pa
                 tracker("changes")  # the full copy includes them
                 reader.copy_all(out.write)
             live = LiveCopy(reader, tracker)
-            spool = stream.Spool(rest, image.parent)
+            spool = stream.Spool(spool_file, image.parent)
             if not (live.catch_up(out.write) or live.catch_up(spool.write) or live.finish(spool.write)):
                 raise StorageFailure("it changes faster than its disk can copy it")
-        rest.seek(0)
-        shutil.copyfileobj(rest, out, CHUNK_BYTES)
+        spool_file.seek(0)
+        shutil.copyfileobj(spool_file, out, CHUNK_BYTES)
 
 
 def _send_unmounted(reader: Reader, image: Path, point: str, parent: str) -> None:

@@ -50,7 +50,8 @@ class Spool:
     def write(self, data: bytes) -> None:
         self._unchecked_bytes += len(data)
         if self._unchecked_bytes > UNCHECKED_BYTES_MAX:
-            self._unchecked_bytes, disk = 0, shutil.disk_usage(self._folder)
+            disk = shutil.disk_usage(self._folder)
+            self._unchecked_bytes = 0
             if disk.free < min(RESERVE_BYTES, disk.total * RESERVE_SHARE):
                 raise NoSpace(f"the disk of {self._folder.parent} has no room for the changes beside the image")
         self._file.write(data)

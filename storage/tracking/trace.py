@@ -1,6 +1,6 @@
-"""Lists the writes to one block device, from a trace buffer of the kernel that nothing else uses.
+"""Lists the writes to one block device, using a dedicated kernel trace buffer.
 
-The kernel drops events when the buffer is full. It also counts the sectors that it writes, so a gap always shows.
+The kernel drops events when the buffer is full. It also counts the sectors written, so gaps can be detected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ READ_BYTES = 1 << 16
 READS_AT_ONCE_MAX = 20_000
 SECTOR_BYTES = 512
 PREFIX = "fairway-"
-_EVENT = "events/block/block_rq_complete"  # only once a write is complete does a read return its data
+_EVENT = "events/block/block_rq_complete"  # a read returns new data only after the write is complete
 _LINE = re.compile(rb"\(\) (\d+) \+ (\d+) ")
 # Columns of sectors; see the kernel's Documentation/block/stat.rst.
 _WRITTEN = 6
@@ -34,7 +34,7 @@ _FSCONFIG = 431
 _FSMOUNT = 432
 _CMD_CREATE = 6
 
-_MINOR_BITS = 20  # within the kernel
+_MINOR_BITS = 20  # in the kernel's internal device numbers
 
 
 class Trace:
@@ -48,8 +48,8 @@ class Trace:
         folder, self._pipe = _new_instance(stack)
         self._size_file = folder / "buffer_size_kb"
         self._size_kib = max(BUFFERS_KIB // (os.cpu_count() or 1), CPU_BUFFER_KIB_MIN)
-        if not int((counting := self._device / "queue/iostats").read_text()):
-            counting.write_text("1")
+        if not int((iostats := self._device / "queue/iostats").read_text()):
+            iostats.write_text("1")
         settings = {
             "options/context-info": 0,  # leaves out the names of processes, which tasks choose
             "options/disable_on_free": 1,
@@ -76,8 +76,8 @@ class Trace:
 
     def is_complete(self) -> bool:
         """Returns whether `read` has returned every write, and none is under way."""
-        under_way = int((self._device / "inflight").read_text().split()[1])
-        return not under_way and self._counted_sectors() == self._sectors
+        writes_in_flight = int((self._device / "inflight").read_text().split()[1])
+        return not writes_in_flight and self._counted_sectors() == self._sectors
 
     def skip_gap(self) -> None:
         """Restarts counting, with a larger buffer."""

@@ -30,45 +30,48 @@ BUSY_POLL_S = 0.05
 IDLE_POLL_S = 0.2
 SETTLE_S = 0.01
 SETTLE_TRIES_MAX = 50
-FROZEN_S_MAX = 10.0  # for a sender that hangs
+FROZEN_S_MAX = 10.0  # the longest freeze, in case a sender hangs
 NICENESS = -10
 
 
 class Mount:
-    """Controls the file system on one device, never the host's own that appears at the path after an unmount."""
+    """Controls the file system on one device.
+
+    It never touches the host's file system, which appears at the same path after an unmount.
+    """
 
     def __init__(self, path: Path, device_number: int) -> None:
         self._path = path
         self._device_number = device_number
-        self._freezing = threading.Lock()
+        self._freeze_lock = threading.Lock()
 
     def sync(self) -> None:
-        with self._open_mount() as top:
-            durable.sync_file_system(Path(f"/proc/self/fd/{top}"))
+        with self._open_mount() as root:
+            durable.sync_file_system(Path(f"/proc/self/fd/{root}"))
 
     def thaw(self) -> None:
-        with self._open_mount() as top, contextlib.suppress(OSError):  # it is not frozen
-            fcntl.ioctl(top, FITHAW)
+        with self._open_mount() as root, contextlib.suppress(OSError):  # it is not frozen
+            fcntl.ioctl(root, FITHAW)
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        with self._freezing, self._open_mount() as top:
-            fcntl.ioctl(top, FIFREEZE)
+        with self._freeze_lock, self._open_mount() as root:
+            fcntl.ioctl(root, FIFREEZE)
             try:
                 yield
             finally:
                 with contextlib.suppress(OSError):  # the fence has thawed it
-                    fcntl.ioctl(top, FITHAW)
+                    fcntl.ioctl(root, FITHAW)
 
     @contextlib.contextmanager
     def _open_mount(self) -> Iterator[int]:
-        top = os.open(self._path, os.O_RDONLY)
+        root = os.open(self._path, os.O_RDONLY)
         try:
-            if os.fstat(top).st_dev != self._device_number:
+            if os.fstat(root).st_dev != self._device_number:
                 raise StorageFailure("it is no longer mounted")
-            yield top
+            yield root
         finally:
-            os.close(top)
+            os.close(root)
 
 
 class Tracker:
@@ -80,7 +83,7 @@ class Tracker:
         self.lock = threading.Condition()
 
     def poll(self) -> bool:
-        """Returns whether anything was written."""
+        """Adds the latest writes to every point and transfer, and returns whether there were any."""
         with self.lock:
             written = self.trace.read()
             for blocks in (*self.points.values(), *self.unsent.values()):
@@ -101,7 +104,7 @@ class Tracker:
 
 
 class Session:
-    """Serves one connection. If that ends, the file system is thawed."""
+    """Serves one connection, and thaws the file system when the connection ends."""
 
     def __init__(self, tracker: Tracker, connection: socket.socket) -> None:
         self._tracker = tracker
@@ -187,19 +190,19 @@ def _listen(stack: contextlib.ExitStack, image: Path, mount_point: Path) -> sock
 
 def _track(image: Path, mount_point: Path, device: str) -> None:
     with contextlib.ExitStack() as tracing, contextlib.ExitStack() as stack:  # nobody waits for the trace to end
-        number = os.fstat(stack.enter_context(Path(device).open("rb", 0)).fileno()).st_rdev
+        device_number = os.fstat(stack.enter_context(Path(device).open("rb", 0)).fileno()).st_rdev
         file = stack.enter_context(image.open("rb", 0)).fileno()
-        stack.callback(os.close, place := os.open(image.parent, os.O_PATH))
-        folder = Path(f"/proc/self/fd/{place}")  # the folder may be renamed
-        mount = Mount(mount_point, number)
+        stack.callback(os.close, folder_descriptor := os.open(image.parent, os.O_PATH))
+        folder = Path(f"/proc/self/fd/{folder_descriptor}")  # the folder may be renamed
+        mount = Mount(mount_point, device_number)
         if _is_mounted(device):
-            mount.thaw()  # the tracker before may have been killed during a freeze
-            tracker = Tracker(Trace(tracing, number), mount, marks.Marks())
+            mount.thaw()  # the previous tracker may have been killed during a freeze
+            tracker = Tracker(Trace(tracing, device_number), mount, marks.Marks())
             mount.sync()
             with mount.frozen():
                 tracker.verify()
         else:
-            tracker = Tracker(Trace(tracing, number), mount, marks.load(folder, file))
+            tracker = Tracker(Trace(tracing, device_number), mount, marks.load(folder, file))
         listener = _listen(stack, image, mount_point)
         os.write(sys.stdout.fileno(), f"{READY}\n".encode())
         while not select.select([sys.stdin], [], [], 0)[0] or _is_mounted(device):
