@@ -1,4 +1,4 @@
-"""Records the IPv4 packets that leave the sites of a lab, as the internet between them sees them."""
+"""Captures the IPv4 packets that leave a lab's sites, as seen on the simulated internet between them."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def parse(site: str, data: bytes) -> Packet:
 def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet]]:
     """Yields a list that fills with packets. `links` maps devices to sites. Raises LabError if it missed any."""
     packets: list[Packet] = []
-    ending = threading.Event()
+    stop = threading.Event()
 
     def read(tap: socket.socket) -> None:
         size = 0
@@ -60,7 +60,7 @@ def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet
             try:
                 data, (device, *_) = tap.recvfrom(1 << 17)
             except TimeoutError:
-                if ending.is_set():
+                if stop.is_set():
                     return
                 continue
             if device in links:
@@ -69,14 +69,14 @@ def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet
         raise LabError(f"a capture holds at most {CAPTURED_BYTES_MAX >> 20} MiB")
 
     with ThreadPoolExecutor(1) as thread, thread.submit(_open_tap, core).result() as tap:
-        reading = thread.submit(read, tap)
+        reader_future = thread.submit(read, tap)
         try:
             yield packets
         finally:
-            _stop_taking(tap)
-            ending.set()
-            reading.exception()  # waits
-        reading.result()
+            _stop_capturing(tap)
+            stop.set()
+            reader_future.exception()  # waits for the reader to finish
+        reader_future.result()
         _, missed = struct.unpack("II", tap.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8))
         if missed:
             raise LabError(f"the capture missed {missed} packets")
@@ -90,6 +90,6 @@ def _open_tap(core: ProcessMark) -> socket.socket:
     return tap
 
 
-def _stop_taking(tap: socket.socket) -> None:
+def _stop_capturing(tap: socket.socket) -> None:
     """Filters out all further packets, so that the reader can drain the queue."""
     accept_only(tap, (), size_bytes=0)

@@ -8,11 +8,12 @@ import signal
 import time
 from pathlib import Path
 
-CPU_WEIGHT_PER_HOST = 2  # in processes: fairwayd, and containerd with the tasks
+CPU_WEIGHT_PER_HOST = 2  # a host weighs as much as two processes: fairwayd, and containerd with the tasks
 CPU_PERIOD_US = 50_000
-CPU_MILLIS_MIN = 20  # the kernel takes no quota below 1 ms
+CPU_MILLIS_MIN = 20  # the kernel accepts no quota below 1 ms
 _ROOT = Path("/sys/fs/cgroup")
-# Daemons of a host join these; cpuset would first need its CPUs and memory nodes set, runc does so itself.
+# The hierarchies that a host's daemons join. cpuset is left out because its CPUs and memory nodes must be set first,
+# which runc does itself.
 _JOINED = ("memory", "cpu", "cpuacct", "pids", "freezer", "unified", "systemd")
 _REMOVE_POLL_SECONDS = 0.02
 
@@ -94,7 +95,7 @@ def limit_memory(group: str, memory_bytes: int) -> None:
         swap = "memory.memsw.limit_in_bytes"
         swap_bytes = memory_bytes
     _write(root, group, limit, memory_bytes)
-    with contextlib.suppress(OSError):  # the kernel does not count swap
+    with contextlib.suppress(OSError):  # the kernel may lack swap accounting
         _write(root, group, swap, swap_bytes)
 
 
@@ -115,14 +116,14 @@ def remove(parent: str, timeout_seconds: float = 10.0) -> list[str]:
     """Kills all processes under `parent` and removes it. Returns the folders that could not be removed."""
     deadline = time.monotonic() + timeout_seconds
     while True:
-        left = [folder for root in hierarchies() for folder in _folders(root / parent.lstrip("/"))]
-        for folder in left:
+        remaining = [folder for root in hierarchies() for folder in _folders(root / parent.lstrip("/"))]
+        for folder in remaining:
             _end_processes(folder)
             with contextlib.suppress(OSError):
                 folder.rmdir()
-        left = [folder for folder in left if folder.is_dir()]
-        if not left or time.monotonic() > deadline:
-            return [str(folder) for folder in left]
+        remaining = [folder for folder in remaining if folder.is_dir()]
+        if not remaining or time.monotonic() > deadline:
+            return [str(folder) for folder in remaining]
         time.sleep(_REMOVE_POLL_SECONDS)
 
 

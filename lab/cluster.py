@@ -60,7 +60,7 @@ class Lab(LabNetwork):
     def __init__(self, record: LabRecord, paths: LabPaths) -> None:
         super().__init__(record, paths)
         self.formed: formation.FormedCluster | None = None  # set only in the object that formed the cluster
-        self.regions: dict[str, formation.FormedCluster] = {}  # likewise; `formed` is the first
+        self.regions: dict[str, formation.FormedCluster] = {}  # also set only there; `formed` is the first of them
 
     @classmethod
     def make(
@@ -113,13 +113,13 @@ class Lab(LabNetwork):
         check_machine()
         paths = lab_paths(name, state_folder)
         check_state_folder(paths.state)
-        others = neighbours.validate_names(beside)
+        neighbour_names = neighbours.validate_names(beside)
         if disk_bytes and (bare or systemd):
             raise LabError("hosts without Fairway cannot have disks of their own")
-        if systemd and others:
+        if systemd and neighbour_names:
             raise LabError("hosts that systemd boots run no other programs beside Fairway")
         bare = bare or systemd
-        if others or bare:
+        if neighbour_names or bare:
             debian = debian or trees.machine_release()
         tree = str(trees.tree(debian, progress)) if debian else ""
         record = LabRecord(
@@ -131,7 +131,7 @@ class Lab(LabNetwork):
             host_memory_bytes=host_memory_bytes,
             ipv6_underlay=ipv6_underlay,
             tree=tree,
-            beside=others,
+            beside=neighbour_names,
             bare=bare,
             systemd=systemd,
             settings=settings or {},
@@ -148,9 +148,9 @@ class Lab(LabNetwork):
         lab = cls(record, paths)
         try:
             lab._switch_on(sites, delay_ms)
-            for place in [site.name for site in sites for _ in range(site.hosts)] or [""] * hosts:
-                started = lab.add_host(build, place)
-                progress(f"{started} started at {lab.address(started)}")
+            for site_name in [site.name for site in sites for _ in range(site.hosts)] or [""] * hosts:
+                host_name = lab.add_host(build, site_name)
+                progress(f"{host_name} started at {lab.address(host_name)}")
             if form and not daemon_command and not bare:
                 lab._form_cluster(progress)
         except BaseException as error:
@@ -198,7 +198,7 @@ class Lab(LabNetwork):
     def build(self, host: str) -> Path | None:
         """Returns the source tree that the host's fairwayd runs from, or None for this one."""
         self._reload()
-        return Path(found) if (found := self._host(host).build) else None
+        return Path(folder) if (folder := self._host(host).build) else None
 
     def process_ids(self, host: str) -> dict[str, int]:
         """Maps the host's running daemons, such as "fairwayd", to their PIDs on the machine."""
@@ -247,11 +247,11 @@ class Lab(LabNetwork):
         }
         if "input" in options:
             del settings["stdin"]
-        done = subprocess.run(self.command_in(name, argv), timeout=timeout_seconds, **settings)
-        if check and done.returncode != 0:
-            output = (done.stderr or done.stdout or "").strip()
-            raise LabError(f"`{' '.join(argv)}` on {name} ended with {done.returncode}: {output}")
-        return done
+        result = subprocess.run(self.command_in(name, argv), timeout=timeout_seconds, **settings)
+        if check and result.returncode != 0:
+            output = (result.stderr or result.stdout or "").strip()
+            raise LabError(f"`{' '.join(argv)}` on {name} ended with {result.returncode}: {output}")
+        return result
 
     def popen(self, name: str, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
         """Starts a program, which the caller must stop and reap. `options` are passed to subprocess.Popen."""
@@ -268,16 +268,16 @@ class Lab(LabNetwork):
             name = f"host-{number}"
             address = host_address(number, ipv6=record.ipv6_underlay)
             if site or record.sites:
-                taken = {entry.address for entry in record.hosts.values() if entry.site == site}
-                on_lan = (f"{self._site(site).lan_prefix}.{FIRST_HOST + n}" for n in range(HOST_COUNT_MAX))
-                address = next(free for free in on_lan if free not in taken)
+                used_addresses = {entry.address for entry in record.hosts.values() if entry.site == site}
+                lan_addresses = (f"{self._site(site).lan_prefix}.{FIRST_HOST + n}" for n in range(HOST_COUNT_MAX))
+                address = next(candidate for candidate in lan_addresses if candidate not in used_addresses)
             record.hosts[name] = HostRecord(number, address, build=_build(build), site=site)
             hosts_on.prepare_disk(record, self._paths, name)
             record.hosts[name].init = hosts_on.power_on(record, self._paths, name)
             return name
 
     def remove_host(self, host: str) -> None:
-        """Takes a host away for good, with its disk. The cluster is not told: `fairway host rm` does that."""
+        """Removes a host and its disk permanently. The cluster is not informed; `fairway host rm` does that."""
         with self._changing() as record:
             self._host(host)
             hosts_on.power_off(record, self._paths, host)
@@ -299,7 +299,7 @@ class Lab(LabNetwork):
             entry = self._host(host)
             if entry.init is not None and alive(entry.init):
                 raise LabError(f"host {host} is on already")
-            hosts_on.power_off(self._record, self._paths, host)  # what an unclean end may have left
+            hosts_on.power_off(self._record, self._paths, host)  # cleans up after an unclean shutdown
             entry.init = hosts_on.power_on(self._record, self._paths, host)
 
     def reboot(self, host: str) -> None:
@@ -356,14 +356,14 @@ class Lab(LabNetwork):
         host = next(filter(self.is_on, self.hosts()))
         command = [str(hosts_on.program_folder() / "fairway"), "--socket", str(self.socket(host)), "ui", "--no-browser"]
         log = self._paths.log(host, "ui")
-        reading, writing = os.pipe()
+        read_end, write_end = os.pipe()
         files = [
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_DUP2, writing, 1),
+            (os.POSIX_SPAWN_DUP2, write_end, 1),
             (os.POSIX_SPAWN_OPEN, 2, str(log), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600),
         ]
-        with self._changing() as record, os.fdopen(reading) as output:
-            with os.fdopen(writing):
+        with self._changing() as record, os.fdopen(read_end) as output:
+            with os.fdopen(write_end):
                 if record.page is not None:
                     kill_and_wait(record.page)
                 record.page = mark(os.posix_spawn(command[0], command, os.environ, file_actions=files, setsid=True))
@@ -389,16 +389,16 @@ class Lab(LabNetwork):
                 kill_and_wait(process)
             for host in record.hosts:
                 disk.unmount(self._paths.disk(host))
-            left = cgroups.remove(cgroups.lab_group(record.name))
+            stuck_cgroups = cgroups.remove(cgroups.lab_group(record.name))
             shutil.rmtree(self._paths.state, ignore_errors=True)
             shutil.rmtree(self._paths.run, ignore_errors=True)
             (RUN_ROOT / f"{record.name}.lock").unlink(missing_ok=True)
             for folder in (self._paths.state.parent, RUN_ROOT):
                 with contextlib.suppress(OSError):
-                    folder.rmdir()  # only where it is empty
-        if left or self._paths.state.exists():
-            rest = [*left, *([str(self._paths.state)] if self._paths.state.exists() else [])]
-            raise LabError(f"lab {record.name!r} is down, but this could not be removed: {', '.join(rest)}")
+                    folder.rmdir()  # succeeds only if it is empty
+        if stuck_cgroups or self._paths.state.exists():
+            leftovers = [*stuck_cgroups, *([str(self._paths.state)] if self._paths.state.exists() else [])]
+            raise LabError(f"lab {record.name!r} is down, but this could not be removed: {', '.join(leftovers)}")
 
     # ---- internals -------------------------------------------------------------------------------
 
@@ -417,15 +417,15 @@ class Lab(LabNetwork):
                     raise LabError(f"host {host} ended: {hosts_on.tail(self._paths.host_state(host) / 'init.log', 5)}")
 
         for region in dict.fromkeys(site.region for site in self.sites() if site.hosts) or [""]:
-            places = [self._place(host) for host in self.hosts(region=region)]
-            formed = formation.form(region or self.name, places, check, progress)
+            joining_hosts = [self._joining_host(host) for host in self.hosts(region=region)]
+            formed = formation.form(region or self.name, joining_hosts, check, progress)
             self.formed = self.formed or formed
             if region:
                 self.regions[region] = formed
         with self._changing() as record:
             record.cluster_formed = True
 
-    def _place(self, host: str) -> formation.JoiningHost:
+    def _joining_host(self, host: str) -> formation.JoiningHost:
         site = self.site_of(host)
-        where = (site.name, site.kind, self.public_address(host)) if site else ()
-        return formation.JoiningHost(host, self.socket(host), self.address(host), *where)
+        site_details = (site.name, site.kind, self.public_address(host)) if site else ()
+        return formation.JoiningHost(host, self.socket(host), self.address(host), *site_details)

@@ -21,10 +21,10 @@ _FOLLOW_POLL_SECONDS = 0.1
 
 def up(arguments: argparse.Namespace) -> int:
     """Creates a lab and prints the progress."""
-    began = time.monotonic()
+    start_time = time.monotonic()
 
     def progress(text: str) -> None:
-        print(f"{time.monotonic() - began:6.1f} s  {text}", flush=True)
+        print(f"{time.monotonic() - start_time:6.1f} s  {text}", flush=True)
 
     if arguments.delay_ms is not None and arguments.sites is None:
         raise LabError("--delay-ms is the delay between sites: add --sites")
@@ -88,8 +88,8 @@ def ls(_: argparse.Namespace) -> int:
         try:
             lab = Lab.open(name)
             hosts = lab.hosts()
-            on = sum(lab.is_on(host) for host in hosts)
-            print(f"{name:20} {len(hosts):>5} {on:>4} {len(lab.clients()):>8}  {lab.paths.state}")
+            running_count = sum(lab.is_on(host) for host in hosts)
+            print(f"{name:20} {len(hosts):>5} {running_count:>4} {len(lab.clients()):>8}  {lab.paths.state}")
         except LabError:  # it may have been taken down meanwhile
             if name in records.names():
                 raise
@@ -99,30 +99,30 @@ def ls(_: argparse.Namespace) -> int:
 def status(arguments: argparse.Namespace) -> int:
     """Prints the hosts and clients, with their daemons and network partitions."""
     lab = Lab.open(arguments.name)
-    sides = {port: bridge for bridge, ports in lab.partitions().items() for port in ports}
+    bridges = {port: bridge for bridge, ports in lab.partitions().items() for port in ports}
     print(f"{'HOST':12} {'ADDRESS':14} {'POWER':6} {'FAIRWAYD':>9} {'CONTAINERD':>11}  NETWORK")
     for host in lab.hosts():
         ids = lab.process_ids(host)
-        on = lab.is_on(host)
-        side = sides.get(host, "")
-        network = "-" if not on else "whole" if side == MAIN_BRIDGE else f"cut off ({side})"
+        is_on = lab.is_on(host)
+        host_bridge = bridges.get(host, "")
+        network = "-" if not is_on else "whole" if host_bridge == MAIN_BRIDGE else f"cut off ({host_bridge})"
         if site := lab.site_of(host):
             network = f"site {site.name} ({site.kind}, {lab.public_address(host)})"
             network += ", cut off" if lab.is_cut(site.name) else ""
         daemons = [str(ids.get(program, "-")) for program in ("fairwayd", "containerd")]
-        power = "paused" if lab.is_paused(host) else "on" if on else "off"
+        power = "paused" if lab.is_paused(host) else "on" if is_on else "off"
         if cpu_millis := lab.cpu_millis_max(host):
             network += f"; throttled to {cpu_millis / 10:g}% of a core"
         print(f"{host:12} {lab.address(host):14} {power:6} {daemons[0]:>9} {daemons[1]:>11}  {network}")
     for client in lab.clients():
-        print(f"{client:12} {lab.address(client):14} {'client':6} {'-':>9} {'-':>11}  {sides.get(client, '-')}")
+        print(f"{client:12} {lab.address(client):14} {'client':6} {'-':>9} {'-':>11}  {bridges.get(client, '-')}")
     return 0
 
 
 def execute(arguments: argparse.Namespace) -> int:
     """Replaces this process with the command, run on a host or client."""
-    words: list[str] = arguments.command
-    argv = words[1:] if words[:1] == ["--"] else words
+    command_line: list[str] = arguments.command
+    argv = command_line[1:] if command_line[:1] == ["--"] else command_line
     lab = Lab.open(arguments.name)
     command = lab.command_in(arguments.target, argv or [os.environ.get("SHELL", "/bin/sh")])
     sys.stdout.flush()
@@ -143,7 +143,7 @@ def env(arguments: argparse.Namespace) -> int:
 def logs(arguments: argparse.Namespace) -> int:
     """Prints the tails of a host's logs, and with --follow continues until interrupted."""
     lab = Lab.open(arguments.name)
-    lab.address(arguments.host)  # refuses a host that is not there
+    lab.address(arguments.host)  # raises LabError for an unknown host
     programs = ("containerd", "fairwayd") if arguments.program == "all" else (arguments.program,)
     paths = {program: lab.paths.log(arguments.host, program) for program in programs}
     offsets = {}
@@ -170,10 +170,10 @@ def _print_new(program: str, path: Path, offset: int) -> int:
             data = file.read(1 << 20)
     except FileNotFoundError:
         return 0
-    whole = data[: data.rfind(b"\n") + 1]
-    for line in whole.decode(errors="replace").splitlines():
+    complete_lines = data[: data.rfind(b"\n") + 1]
+    for line in complete_lines.decode(errors="replace").splitlines():
         print(f"{program:10} | {line}")
-    return start + len(whole)
+    return start + len(complete_lines)
 
 
 def kill(arguments: argparse.Namespace) -> int:
@@ -277,9 +277,11 @@ def client(arguments: argparse.Namespace) -> int:
     lab = Lab.open(arguments.name)
     name = lab.client(arguments.client, arguments.via, arguments.site)
     site = lab.site_of(name)
-    through = ", ".join(arguments.via) or (f"the hosts of {site.name}" if site else "all hosts")
-    reach = "it is on the internet" if lab.sites() and not site else f"the cluster's addresses lie behind {through}"
-    print(f"client {name} is at {lab.address(name)}; {reach}")
+    gateways = ", ".join(arguments.via) or (f"the hosts of {site.name}" if site else "all hosts")
+    route_text = (
+        "it is on the internet" if lab.sites() and not site else f"the cluster's addresses lie behind {gateways}"
+    )
+    print(f"client {name} is at {lab.address(name)}; {route_text}")
     print(f"use it: fairway lab exec{_option(lab.name)} {name} -- COMMAND")
     return 0
 
@@ -287,7 +289,7 @@ def client(arguments: argparse.Namespace) -> int:
 def down(arguments: argparse.Namespace) -> int:
     names = records.names() if arguments.all else [arguments.name]
     for name in names:
-        began = time.monotonic()
+        start_time = time.monotonic()
         Lab.open(name).down()
-        print(f"lab {name} is gone ({time.monotonic() - began:.1f} s)")
+        print(f"lab {name} is gone ({time.monotonic() - start_time:.1f} s)")
     return 0

@@ -14,7 +14,7 @@ _DOWNLOAD_TIMEOUT_SECONDS = 300
 
 def program(name: str, package: str = "") -> Path:
     """Returns the program from PATH, or else from its conda-forge package. Raises LabError."""
-    return Path(own) if (own := shutil.which(name)) else fetch_program(name, package)
+    return Path(installed) if (installed := shutil.which(name)) else fetch_program(name, package)
 
 
 def fetch_program(name: str, package: str = "") -> Path:
@@ -39,8 +39,8 @@ def _fetch(name: str, folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     command = ["micromamba", "create", "-qy", "-p", str(folder), "--override-channels", "-c", "conda-forge", name]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=_DOWNLOAD_TIMEOUT_SECONDS, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=_DOWNLOAD_TIMEOUT_SECONDS, check=False)
     except subprocess.TimeoutExpired:
         raise LabError(f"fetching {name} took longer than {_DOWNLOAD_TIMEOUT_SECONDS} s") from None
-    if done.returncode:
-        raise LabError(f"micromamba cannot fetch {name}: {done.stderr.strip()[-800:]}")
+    if result.returncode:
+        raise LabError(f"micromamba cannot fetch {name}: {result.stderr.strip()[-800:]}")

@@ -15,7 +15,7 @@ import sys
 import time
 from collections import deque
 
-HELD_BYTES_MAX = 32 << 20  # more is dropped, as by a router with a full buffer
+HELD_BYTES_MAX = 32 << 20  # further packets are dropped, as by a router with a full buffer
 _PACKET_BYTES_MAX = 1 << 17
 _BATCH_PACKETS_MAX = 64
 # <linux/if_tun.h>. With a virtio header and offloads, a burst of TCP passes as one packet of up to 64 KiB.
@@ -36,25 +36,25 @@ def _open(name: str) -> int:
 
 
 def _serve(device: int, delay_seconds: float) -> None:
-    held: deque[tuple[float, bytes]] = deque()
-    held_bytes = 0
+    queue: deque[tuple[float, bytes]] = deque()
+    queued_bytes = 0
     while True:
-        select.select([device], [], [], max(0.0, held[0][0] - time.monotonic()) if held else None)
+        select.select([device], [], [], max(0.0, queue[0][0] - time.monotonic()) if queue else None)
         now = time.monotonic()
         with contextlib.suppress(BlockingIOError):
             for _ in range(_BATCH_PACKETS_MAX):
                 packet = os.read(device, _PACKET_BYTES_MAX)
-                if held_bytes < HELD_BYTES_MAX:
-                    held.append((now + delay_seconds, packet))
-                    held_bytes += len(packet)
-        while held and held[0][0] <= now:
-            packet = held.popleft()[1]
-            held_bytes -= len(packet)
+                if queued_bytes < HELD_BYTES_MAX:
+                    queue.append((now + delay_seconds, packet))
+                    queued_bytes += len(packet)
+        while queue and queue[0][0] <= now:
+            packet = queue.popleft()[1]
+            queued_bytes -= len(packet)
             with contextlib.suppress(OSError):  # a packet that the kernel refuses is a lost packet
                 os.write(device, packet)
 
 
 if __name__ == "__main__":
-    opened = _open(sys.argv[1])
+    tun_device = _open(sys.argv[1])
     print("ready", flush=True)
-    _serve(opened, float(sys.argv[2]))
+    _serve(tun_device, float(sys.argv[2]))

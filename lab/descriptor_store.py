@@ -29,16 +29,16 @@ class DescriptorStore:
         self._socket.bind(path)
         os.chmod(path, 0o600)  # noqa: PTH101 this process loads as little as it can
         self._socket.setblocking(False)
-        self._ended, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+        self._wakeup_reader, wakeup_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, _ignore_signal)
 
     def wait(self, seconds: float) -> None:
         """Waits up to `seconds` for a message or a child's exit."""
         messages = self._socket.fileno()
-        ready, _, _ = select.select([messages, self._ended], [], [], seconds)
-        if self._ended in ready:
-            os.read(self._ended, _MESSAGE_BYTES_MAX)
+        ready, _, _ = select.select([messages, self._wakeup_reader], [], [], seconds)
+        if self._wakeup_reader in ready:
+            os.read(self._wakeup_reader, _MESSAGE_BYTES_MAX)
         if messages in ready:
             self.read()
 
@@ -52,7 +52,7 @@ class DescriptorStore:
             files = array.array("i")
             for _, _, content in rights:
                 files.frombytes(content)
-            self._take(dict(line.partition("=")[::2] for line in data.decode().splitlines()), list(files))
+            self._handle_message(dict(line.partition("=")[::2] for line in data.decode().splitlines()), list(files))
 
     def handed_over(self, command: list[str]) -> tuple[list[str], list[int], dict[str, str]]:
         """Returns the command, descriptors and environment that start a daemon with the stored descriptors."""
@@ -63,7 +63,7 @@ class DescriptorStore:
         files = list(self._files.values())
         return [sys.executable, "-SE", __file__, ",".join(map(str, files)), *command], files, environment
 
-    def _take(self, fields: dict[str, str], files: list[int]) -> None:
+    def _handle_message(self, fields: dict[str, str], files: list[int]) -> None:
         name = fields.get("FDNAME", "")
         if "FDSTOREREMOVE" in fields and name in self._files:
             os.close(self._files.pop(name))
@@ -77,7 +77,7 @@ def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
     """Does nothing. A signal reaches the wakeup descriptor only if it has a handler."""
 
 
-def _become(files: list[int], command: list[str]) -> None:
+def _exec_with_descriptors(files: list[int], command: list[str]) -> None:
     first_free = _FIRST + len(files)
     duplicates = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, first_free) for file in files]
     for file in files:
@@ -85,8 +85,8 @@ def _become(files: list[int], command: list[str]) -> None:
     for number, file in enumerate(duplicates, _FIRST):
         os.dup2(file, number)
     os.environ |= {"LISTEN_FDS": str(len(files)), "LISTEN_PID": str(os.getpid())}
-    os.execvp(command[0], command)  # noqa: S606 no shell is the point
+    os.execvp(command[0], command)  # noqa: S606 deliberately without a shell
 
 
 if __name__ == "__main__":
-    _become([int(word) for word in sys.argv[1].split(",")], sys.argv[2:])
+    _exec_with_descriptors([int(number_text) for number_text in sys.argv[1].split(",")], sys.argv[2:])

@@ -66,7 +66,7 @@ def flush(folder: Path) -> None:
 
 
 def unmount(folder: Path) -> None:
-    if _image(folder).exists() and folder in folder.parent.iterdir():  # a stopped file system answers no stat
+    if _image(folder).exists() and folder in folder.parent.iterdir():  # stat fails on a stopped file system
         subprocess.run(["umount", "--lazy", folder], check=False, capture_output=True, timeout=COMMAND_SECONDS_MAX)
         folder.rmdir()  # which also unmounts it in the namespaces of hosts that have started since
 
@@ -77,7 +77,7 @@ def _image(folder: Path) -> Path:
 
 def _mount(folder: Path) -> None:
     folder.mkdir()
-    device = _run("losetup", "--find", "--show", _image(folder))  # `mount -o loop` would reuse a stopped one
+    device = _run("losetup", "--find", "--show", _image(folder))  # `mount -o loop` would reuse a stopped device
     try:
         options = "nouuid" if _image(folder).stat().st_size >= XFS_BYTES_MIN else "defaults"
         _run("mount", "-o", options, device, folder)
@@ -87,9 +87,9 @@ def _mount(folder: Path) -> None:
 
 def _run(*argv: str | Path) -> str:
     try:
-        done = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX)
+        result = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX)
     except FileNotFoundError:
         raise LabError(f"disks of lab hosts need {argv[0]}: sudo apt-get install xfsprogs e2fsprogs mount") from None
-    if done.returncode:
-        raise LabError(f"`{' '.join(map(str, argv))}` failed: {done.stderr.strip()}")
-    return done.stdout.strip()
+    if result.returncode:
+        raise LabError(f"`{' '.join(map(str, argv))}` failed: {result.stderr.strip()}")
+    return result.stdout.strip()

@@ -1,4 +1,4 @@
-"""Makes one cluster of a lab's hosts, by the API that `fairway init` and `fairway join` use."""
+"""Forms a cluster from a lab's hosts, through the API that `fairway init` and `fairway join` use."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class JoiningHost:
     address: str
     zone: str = ""  # its site, in a lab that has sites
     kind: str = PUBLIC
-    public_address: str = ""  # that other sites see
+    public_address: str = ""  # the address that other sites see
 
     @property
     def inbound(self) -> str:
@@ -50,35 +50,41 @@ class JoiningHost:
 
 
 def form(
-    cluster: str, places: Sequence[JoiningHost], check: Callable[[], None], progress: Callable[[str], None]
+    cluster: str, members: Sequence[JoiningHost], check: Callable[[], None], progress: Callable[[str], None]
 ) -> FormedCluster:
     """Initialises the cluster on one host, joins the others and waits until all are ready.
 
     `check` raises LabError if a host has died. `progress` receives a message after each step.
     """
-    first, *others = sorted(places, key=lambda place: place.kind == HOME)
-    one_site = all(place.zone == first.zone for place in others)
+    first, *others = sorted(members, key=lambda member: member.kind == HOME)
+    one_site = all(member.zone == first.zone for member in others)
     if not one_site and first.kind == HOME:
         raise LabError("sites behind home routers cannot reach each other: add a site of kind public or nat")
     lan = str(ipaddress.ip_interface(f"{first.address}/24").network) if first.zone else UNDERLAY_CIDR
     network = objects_pb2.NetworkSettings(trusted_cidrs=[lan] if one_site else [])
-    for place in places:
-        wait_for_daemon(place.socket, place.host, check)
+    for member in members:
+        wait_for_daemon(member.socket, member.host, check)
     progress("fairwayd answers on every host")
     formed, voter_token, worker_token = initialise(
         first.socket, cluster, first.host, first.address, network, first.zone, "" if one_site else first.inbound
     )
     progress(f"{first.host} made the cluster")
-    for position, place in enumerate(others, start=2):
-        voter = position <= VOTER_COUNT_MAX and (one_site or place.kind != HOME)
+    for position, member in enumerate(others, start=2):
+        voter = position <= VOTER_COUNT_MAX and (one_site or member.kind != HOME)
         token = voter_token if voter else worker_token
-        voter_address = first.address if place.zone == first.zone else first.public_address
+        voter_address = first.address if member.zone == first.zone else first.public_address
         join(
-            place.socket, place.host, place.address, voter_address, token, place.zone, "" if one_site else place.inbound
+            member.socket,
+            member.host,
+            member.address,
+            voter_address,
+            token,
+            member.zone,
+            "" if one_site else member.inbound,
         )
-        progress(f"{place.host} joined{'' if voter else ' as a worker'}")
-    wait_until_ready(first.socket, len(places))
-    progress(f"all {len(places)} hosts are ready" if others else "it is ready")
+        progress(f"{member.host} joined{'' if voter else ' as a worker'}")
+    wait_until_ready(first.socket, len(members))
+    progress(f"all {len(members)} hosts are ready" if others else "it is ready")
     return formed
 
 

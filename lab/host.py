@@ -68,8 +68,8 @@ def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
 def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
     """Starts the host's first process and wires it to the switch; its daemons start after that."""
     entry = record.hosts[host]
-    plug, gateway = record.plug(entry.site)
-    if plug is None or not alive(plug):
+    bridge_holder, gateway = record.plug(entry.site)
+    if bridge_holder is None or not alive(bridge_holder):
         raise LabError(
             f"lab {record.name!r} has lost its switch (was the machine restarted?): "
             f"take it down with `fairway lab down --name {record.name}` and bring it up again"
@@ -95,7 +95,7 @@ def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
             raise LabError(f"host {host} could not be started: {tail(state / 'init.log', 5)}")
         init = mark(int(line))
         try:
-            switch.connect(plug, init, host, entry.address, gateway)
+            switch.connect(bridge_holder, init, host, entry.address, gateway)
             launcher.stdin.write(b"go\n")
         except BaseException:
             kill_and_wait(init)
@@ -177,11 +177,11 @@ def _programs(record: LabRecord) -> str:
 
 def _environment(record: LabRecord) -> dict[str, str]:
     """Returns a clean service environment that inherits only the locale."""
-    kept = {name: os.environ[name] for name in ("LANG", "LC_ALL") if name in os.environ}
+    locale = {name: os.environ[name] for name in ("LANG", "LC_ALL") if name in os.environ}
     path = f"{LAB_PROGRAMS}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     if not record.bare:
         path = f"{_programs(record)}:{path}"
-    return {**kept, "PATH": path, "HOME": "/root", "PYTHONUNBUFFERED": "1"}
+    return {**locale, "PATH": path, "HOME": "/root", "PYTHONUNBUFFERED": "1"}
 
 
 def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
@@ -189,21 +189,24 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     entry = record.hosts[host]
     if entry.init is not None:
         entry.power_cuts += 1
-        _set_silent(record, host, silent=True)  # or its kernel would tell its peers that their connections have ended
+        _set_silent(record, host, silent=True)  # otherwise its kernel would close the peers' connections
         lift_limits(record, host)
         end_processes(entry.init, lambda: disk.stop(paths.disk(host), commit_journal=entry.power_cuts % 2 == 1))
         disk.restart(paths.disk(host))
-    plug, _ = record.plug(entry.site)
-    if plug is not None and alive(plug):
-        switch.disconnect(plug, host)
-    left = cgroups.remove(cgroups.cgroup_parent(record.name, host))
-    if left:
-        raise LabError(f"host {host} is off, but these control groups could not be removed: {', '.join(left)}")
+    bridge_holder, _ = record.plug(entry.site)
+    if bridge_holder is not None and alive(bridge_holder):
+        switch.disconnect(bridge_holder, host)
+    stuck_cgroups = cgroups.remove(cgroups.cgroup_parent(record.name, host))
+    if stuck_cgroups:
+        raise LabError(f"host {host} is off, but these control groups could not be removed: {', '.join(stuck_cgroups)}")
     _wipe(paths.host_run(host))
 
 
 def set_paused(record: LabRecord, host: str, *, paused: bool) -> None:
-    """Stops or continues the whole host, as a hypervisor does. Its kernel is the machine's, so it is cut off too."""
+    """Pauses or resumes the whole host, as a hypervisor would.
+
+    Its network is cut too, because its kernel is the machine's and keeps running.
+    """
     _set_silent(record, host, silent=paused)
     try:
         cgroups.freeze(cgroups.cgroup_parent(record.name, host), frozen=paused)
@@ -225,7 +228,7 @@ def throttle(record: LabRecord, host: str, cpu_millis: int) -> None:
 
 
 def lift_limits(record: LabRecord, host: str) -> None:
-    """Lets the host's processes run freely, since they need a processor to die."""
+    """Thaws the host's processes and lifts their CPU limit, since they need CPU time to exit."""
     entry = record.hosts[host]
     group = cgroups.cgroup_parent(record.name, host)
     with contextlib.suppress(OSError):
@@ -238,9 +241,9 @@ def lift_limits(record: LabRecord, host: str) -> None:
 
 
 def _set_silent(record: LabRecord, host: str, *, silent: bool) -> None:
-    plug, _ = record.plug(record.hosts[host].site)
-    if plug is not None and alive(plug):
-        switch.set_silent(plug, host, silent=silent)
+    bridge_holder, _ = record.plug(record.hosts[host].site)
+    if bridge_holder is not None and alive(bridge_holder):
+        switch.set_silent(bridge_holder, host, silent=silent)
 
 
 def end_processes(init: ProcessMark, then: Callable[[], None] = lambda: None) -> None:
@@ -267,11 +270,11 @@ def process_ids(paths: LabPaths, host: str, entry: HostRecord) -> dict[str, int]
     if entry.init is None or not alive(entry.init):
         return {}
     try:
-        inside = json.loads((paths.host_state(host) / "processes.json").read_text())
+        host_pids = json.loads((paths.host_state(host) / "processes.json").read_text())
     except (OSError, ValueError):
         return {}
-    outside = namespace_pids(entry.init)
-    return {name: outside[pid] for name, pid in inside.items() if pid in outside}
+    machine_pids = namespace_pids(entry.init)
+    return {name: machine_pids[pid] for name, pid in host_pids.items() if pid in machine_pids}
 
 
 def enter(record: LabRecord, host: str, argv: list[str], environment: dict[str, str] | None = None) -> list[str]:
@@ -288,8 +291,8 @@ def enter(record: LabRecord, host: str, argv: list[str], environment: dict[str, 
         **(environment or {}),
     }
     assignments = [f"{name}={value}" for name, value in variables.items()]
-    spaces = ["--mount", "--uts", "--ipc", "--net", "--pid"]
-    return ["nsenter", f"--target={entry.init.pid}", *spaces, "--", "env", *assignments, *argv]
+    namespace_flags = ["--mount", "--uts", "--ipc", "--net", "--pid"]
+    return ["nsenter", f"--target={entry.init.pid}", *namespace_flags, "--", "env", *assignments, *argv]
 
 
 def tail(path: Path, lines: int) -> str:
@@ -302,7 +305,7 @@ def tail(path: Path, lines: int) -> str:
 
 
 def _wipe(folder: Path) -> None:
-    """Empties a folder and makes sure that it is there."""
+    """Empties a folder, creating it if necessary."""
     folder.mkdir(mode=0o755, parents=True, exist_ok=True)
     for entry in folder.iterdir():
         if entry.is_dir() and not entry.is_symlink():

@@ -29,21 +29,21 @@ from lab.descriptor_store import DescriptorStore
 from lab.layout import SWITCH_ADDRESS
 
 # The v2 controllers of a hybrid cgroup setup. Labs do not use them, and crun refuses to run if it sees any.
-_LEFT_CONTROLLERS = Path("/sys/fs/cgroup/unified/cgroup.controllers")
+_HYBRID_CONTROLLERS = Path("/sys/fs/cgroup/unified/cgroup.controllers")
 RESTART_SECONDS_MIN = 0.1
 RESTART_SECONDS_MAX = 5.0
-STEADY_SECONDS = 10.0  # a run longer than this makes the next restart quick again
+STEADY_SECONDS = 10.0  # a run longer than this resets the restart delay
 READY_SECONDS_MAX = 15.0
 LOG_BYTES_MAX = 64 << 20
 LOG_CHECK_SECONDS = 10.0
 NOTIFY_SOCKET = "/run/.notify"
 SETUP_FILE = "setup.json"  # beside the process file
 LAB_PROGRAMS = "/run/.lab-bin"  # first on a host's PATH
-_NEW = (
+_NEW_NAMESPACES = (
     system_calls.NEW_MOUNT | system_calls.NEW_UTS | system_calls.NEW_IPC | system_calls.NEW_PID | system_calls.NEW_NET
 )
 _OVERLAID = ("/etc", "/var/lib", "/var/log")  # writes there stay in memory and end with the host
-_EMPTIED = ("/boot", "/var/lib/apt/lists")  # the machine's own updates are not those of its hosts
+_EMPTIED = ("/boot", "/var/lib/apt/lists")  # hides the machine's pending updates from its hosts
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class DaemonSetup:
     name: str
     command: list[str]
     log: str  # on the host
-    ready_path: str = ""  # the next daemon starts when this exists; empty: at once
+    ready_path: str = ""  # the next daemon starts once this path exists, or at once if it is empty
     stores: bool = False  # whether init holds its descriptors across restarts
     oom_score_adj: int = 0  # as in its systemd unit; applied if the kernel permits
 
@@ -66,8 +66,8 @@ class HostSetup:
     cgroup_parent: str
     binds: dict[str, str]  # path on the host -> folder on the machine
     daemons: list[DaemonSetup]
-    process_file: str  # on the machine: daemon name -> process id inside
-    tree: str = ""  # folder on the machine with the host's system; empty: the machine's own
+    process_file: str  # a file on the machine that maps daemon names to their PIDs in the host
+    tree: str = ""  # folder on the machine with the host's system; empty means the machine's own
     commands: list[list[str]] = field(default_factory=list)  # run at each start of the host, before its daemons
     on_reboot: list[str] = field(default_factory=list)  # run on the machine when the host asks for a reboot
     systemd: bool = False  # boot the tree's systemd instead of running `daemons`
@@ -99,7 +99,7 @@ def main() -> None:
     setup = HostSetup.from_json(Path(sys.argv[1]).read_text())
     reboot = _await_reboot(setup.on_reboot)
     cgroups.join(setup.cgroup_parent, os.getpid())
-    system_calls.unshare(_NEW)
+    system_calls.unshare(_NEW_NAMESPACES)
     ready_reader, ready_writer = os.pipe()
     child = os.fork()
     if child:
@@ -110,7 +110,7 @@ def main() -> None:
     os.close(ready_reader)
     os.setsid()
     with contextlib.suppress(BrokenPipeError):
-        # From here on errors are read in the host's own log.
+        # From here on, errors go to the host's own log.
         _log_to(Path(setup.process_file).with_name("init.log"))
     _mount_all(setup)
     if not setup.systemd:
@@ -130,12 +130,12 @@ def _await_reboot(command: list[str]) -> int:
 
     The shell otherwise exits with the host.
     """
-    reading, writing = os.pipe()
-    streams = [(os.POSIX_SPAWN_DUP2, reading, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
+    read_end, write_end = os.pipe()
+    streams = [(os.POSIX_SPAWN_DUP2, read_end, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
     argv = ["sh", "-c", 'read -r _ && exec "$@"', "sh", *command]
     os.posix_spawn("/bin/sh", argv, os.environ, file_actions=streams, setsid=True)
-    os.close(reading)
-    return writing
+    os.close(read_end)
+    return write_end
 
 
 def _offer_reboot(descriptor: int) -> None:
@@ -178,8 +178,8 @@ def _mount_all(setup: HostSetup) -> None:
         Path(root + path).mkdir(parents=True, exist_ok=True)
         system_calls.mount(f"/proc/self/fd/{source}", root + path, flags=system_calls.MOUNT_BIND)
         os.close(source)
-    if _LEFT_CONTROLLERS.exists():
-        system_calls.mount("/dev/null", f"{root}{_LEFT_CONTROLLERS}", flags=system_calls.MOUNT_BIND)
+    if _HYBRID_CONTROLLERS.exists():
+        system_calls.mount("/dev/null", f"{root}{_HYBRID_CONTROLLERS}", flags=system_calls.MOUNT_BIND)
     Path(f"{root}/run/.lab").mkdir()
     system_calls.mount(f"/proc/self/fd/{process_folder}", f"{root}/run/.lab", flags=system_calls.MOUNT_BIND)
     os.close(process_folder)
@@ -220,30 +220,30 @@ def _serve(setup: HostSetup) -> None:
     os.close(null)
     process_file = Path("/run/.lab") / Path(setup.process_file).name
     for command in setup.commands:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
-        if done.returncode:
-            print(f"`{' '.join(command)}` ended with {done.returncode}", flush=True)
+        result = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
+        if result.returncode:
+            print(f"`{' '.join(command)}` ended with {result.returncode}", flush=True)
     daemons = [_Daemon(daemon) for daemon in setup.daemons]
-    checked_logs = time.monotonic()
+    logs_checked_at = time.monotonic()
     while True:
         now = time.monotonic()
         for daemon in daemons:
             if daemon.process is None and now >= daemon.start_at:
-                _take_command(daemon, process_file.with_name(SETUP_FILE))
+                _reload_setup(daemon, process_file.with_name(SETUP_FILE))
                 _start(daemon, store)
-                _note(process_file, daemons)
+                _write_pids(process_file, daemons)
                 if daemon.setup.ready_path:
                     _wait_ready(daemon, daemons, store)
         _reap(daemons)
-        if now - checked_logs > LOG_CHECK_SECONDS:
-            checked_logs = now
+        if now - logs_checked_at > LOG_CHECK_SECONDS:
+            logs_checked_at = now
             for daemon in daemons:
-                _bound_log(daemon.log_path)
+                _rotate_log(daemon.log_path)
         waits = [daemon.start_at - time.monotonic() for daemon in daemons if daemon.process is None]
         store.wait(max(0.0, min([*waits, LOG_CHECK_SECONDS])))
 
 
-def _take_command(daemon: _Daemon, setup_file: Path) -> None:
+def _reload_setup(daemon: _Daemon, setup_file: Path) -> None:
     """Reloads the daemon's setup, since the lab may have switched it to another source tree."""
     with contextlib.suppress(OSError, ValueError, KeyError):
         for setup in HostSetup.from_json(setup_file.read_text()).daemons:
@@ -306,7 +306,7 @@ def _reap(daemons: list[_Daemon]) -> None:
 
 
 def _wait_ready(daemon: _Daemon, all_daemons: list[_Daemon], store: DescriptorStore) -> None:
-    """Waits until the daemon's file is there, it has ended, or the time limit has passed."""
+    """Waits until the daemon's `ready_path` exists, the daemon exits, or READY_SECONDS_MAX have passed."""
     path = Path(daemon.setup.ready_path)
     deadline = time.monotonic() + READY_SECONDS_MAX
     while daemon.process is not None and not path.exists() and time.monotonic() < deadline:
@@ -314,7 +314,7 @@ def _wait_ready(daemon: _Daemon, all_daemons: list[_Daemon], store: DescriptorSt
         _reap(all_daemons)
 
 
-def _note(process_file: Path, daemons: list[_Daemon]) -> None:
+def _write_pids(process_file: Path, daemons: list[_Daemon]) -> None:
     """Records the daemons' PIDs within the namespace."""
     ids = {daemon.setup.name: daemon.process.pid for daemon in daemons if daemon.process is not None}
     temporary = process_file.with_suffix(".new")
@@ -322,7 +322,7 @@ def _note(process_file: Path, daemons: list[_Daemon]) -> None:
     temporary.replace(process_file)
 
 
-def _bound_log(path: Path) -> None:
+def _rotate_log(path: Path) -> None:
     """Rotates a log that exceeds LOG_BYTES_MAX, keeping one older copy."""
     with contextlib.suppress(OSError):
         if path.stat().st_size > LOG_BYTES_MAX:

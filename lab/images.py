@@ -1,7 +1,7 @@
 """Builds the images for the demo, tests and benchmarks from Debian packages, without a registry.
 
-`python -m lab.images [NAME...]` builds them and prints the archives' paths. They are kept in CACHE/images
-under a name that changes with what they are made of.
+`python -m lab.images [NAME...]` builds them and prints the archives' paths. They are cached in CACHE/images,
+under a name that includes a hash of their inputs.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _WEB_SERVER = Path(__file__).parent / "demo/web_server.py"
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 
 
-# What web_server.py imports, and what the library imports only when it is needed.
+# The modules that web_server.py imports, and those that the standard library imports lazily for it.
 _SHOP_MODULES = [
     "contextlib",
     "encodings.idna",
@@ -143,17 +143,17 @@ def _loaded_files(modules: list[str]) -> list[Path]:
         "files = {getattr(module, '__file__', None) for module in list(sys.modules.values())}\n"
         "print(json.dumps(sorted(files - {None})))"
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [str(_PYTHON), "-I", "-S", "-c", program],
         capture_output=True,
         text=True,
         timeout=_PROGRAM_TIMEOUT_SECONDS,
         check=True,
     )
-    found = {Path(name) for name in json.loads(done.stdout)}
-    found |= {_STANDARD_LIBRARY / name for name in ("site.py", "_sitebuiltins.py", "os.py", "stringprep.py")}
-    found |= set((_STANDARD_LIBRARY / "encodings").glob("*.py"))
-    return sorted(path for path in found if path.is_file() and path.is_relative_to(_STANDARD_LIBRARY))
+    paths = {Path(name) for name in json.loads(result.stdout)}
+    paths |= {_STANDARD_LIBRARY / name for name in ("site.py", "_sitebuiltins.py", "os.py", "stringprep.py")}
+    paths |= set((_STANDARD_LIBRARY / "encodings").glob("*.py"))
+    return sorted(path for path in paths if path.is_file() and path.is_relative_to(_STANDARD_LIBRARY))
 
 
 def _settings(name: str, *command: str, port: str = "", environment: tuple[str, ...] = ()) -> ImageSettings:
@@ -207,10 +207,10 @@ def build(name: str) -> Path:
 
 def _key(recipe: ImageRecipe) -> str:
     """Returns a cache key that covers the recipe, the code that builds it and the Debian release."""
-    hashed = hashlib.sha256(repr(recipe.settings).encode())
+    digest = hashlib.sha256(repr(recipe.settings).encode())
     for source in (Path(__file__), _WEB_SERVER, Path(debian_packages.__file__), Path("/etc/debian_version")):
-        hashed.update(source.read_bytes() if source.exists() else b"")
-    return hashed.hexdigest()[:12]
+        digest.update(source.read_bytes() if source.exists() else b"")
+    return digest.hexdigest()[:12]
 
 
 def main() -> int:

@@ -16,8 +16,8 @@ from lab.sites import HOME, NAT, public_prefix
 
 MTU_BYTES_MIN = 576
 MTU_BYTES_MAX = 1500
-_UPLINK = "wan"  # in a router
-_TRANSIT_FIRST = 100  # uplinks have the blocks from this one on
+_UPLINK = "wan"  # the uplink's device name in a router
+_TRANSIT_FIRST = 100  # uplinks use the address blocks from this number on
 _DELAY_DEVICE = "delay"
 _DELAY_TABLE = 100
 _DELAY_QUEUE_PACKETS = 10000
@@ -31,7 +31,7 @@ def link_name(site: SiteRecord) -> str:
 
 
 def wire(core: ProcessMark, site: SiteRecord) -> None:
-    """Makes a router of the site's empty namespace, and plugs it into `core`."""
+    """Turns the site's empty namespace into a router, and connects it to the switch `core`."""
     link = link_name(site)
     block = f"{public_prefix(site.number)}.0/24"
     transit = public_prefix(site.number) if site.kind == HOME else public_prefix(_TRANSIT_FIRST + site.number)
@@ -58,11 +58,11 @@ def wire(core: ProcessMark, site: SiteRecord) -> None:
     )
     for holder in (core, site.router):
         switch.output(holder, ["sh", "-ec", _ROUTING])
-    if rules := _translation(site):
+    if rules := _nat_rules(site):
         _nft(site.router, rules)
 
 
-def _translation(site: SiteRecord) -> str:
+def _nat_rules(site: SiteRecord) -> str:
     lan = f"{site.lan_prefix}.0/24"
     block = f"{public_prefix(site.number)}.0/24"
     if site.kind == NAT:
@@ -130,10 +130,10 @@ def set_cut(core: ProcessMark, site: SiteRecord, cut: bool) -> None:
 def set_mtu(core: ProcessMark, site: SiteRecord, mtu_bytes: int, silent: bool) -> None:
     """Sets the uplink's MTU. With `silent`, neither end tells senders that a packet was too large."""
     # The ICMP error quotes the packet. Byte 26 is its destination's third octet, which is the site's number.
-    for holder, device, about in ((core, link_name(site), f"@th,208,8 {site.number}"), (site.router, _UPLINK, "")):
+    for holder, device, site_match in ((core, link_name(site), f"@th,208,8 {site.number}"), (site.router, _UPLINK, "")):
         rules = f"""chain sent {{
             type filter hook output priority raw
-            icmp type destination-unreachable icmp code frag-needed {about} drop
+            icmp type destination-unreachable icmp code frag-needed {site_match} drop
         }}"""
         if silent:  # first, since a sender remembers a single such message for ten minutes
             _replace_table(holder, f"silent{site.number}", rules)
@@ -156,8 +156,8 @@ def renumber(site: SiteRecord, byte: int) -> None:
 
 
 def _replace_table(holder: ProcessMark, name: str, chains: str) -> None:
-    fresh = f"table ip {name} {{\n{chains}\n}}" if chains else ""
-    _nft(holder, f"add table ip {name}\ndelete table ip {name}\n{fresh}")
+    new_table = f"table ip {name} {{\n{chains}\n}}" if chains else ""
+    _nft(holder, f"add table ip {name}\ndelete table ip {name}\n{new_table}")
 
 
 def _nft(holder: ProcessMark, rules: str) -> None:

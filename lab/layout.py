@@ -19,7 +19,7 @@ HOST_COUNT_MAX = 100
 CLIENT_COUNT_MAX = 50
 DEFAULT_NAME = "lab"
 
-# All of these exist in the lab's own network namespaces only, so labs may use the same ones.
+# These addresses exist only in a lab's own network namespaces, so several labs can use the same ones.
 UNDERLAY_CIDR = "10.99.0.0/24"
 UNDERLAY_IPV6_CIDR = "fd10:99::/64"
 UNDERLAY_PREFIX_BITS = 24

@@ -117,7 +117,7 @@ class _Tally:
         silence = time.time() - self._last_answer_unix_seconds
         result.longest_silence_seconds = max(result.longest_silence_seconds, silence)
         result.longest_outage_seconds = longest_outage(self._outcomes)
-        failed_at = [sent_at for sent_at, good in self._outcomes if not good]
+        failed_at = [sent_at for sent_at, succeeded in self._outcomes if not succeeded]
         result.failing_span_seconds = max(failed_at) - min(failed_at) if failed_at else 0.0
         latencies = sorted(self._latencies_ms)
         if latencies:
@@ -133,16 +133,16 @@ def longest_outage(outcomes: list[tuple[float, bool]]) -> float:
     `outcomes` has (time sent, success) pairs. An outage without recovery ends at the last request.
     """
     longest = 0.0
-    began = math.nan
+    outage_start = math.nan
     last = 0.0
-    for sent_at, good in sorted(outcomes):
+    for sent_at, succeeded in sorted(outcomes):
         last = sent_at
-        if not good and math.isnan(began):
-            began = sent_at
-        elif good and not math.isnan(began):
-            longest = max(longest, sent_at - began)
-            began = math.nan
-    return longest if math.isnan(began) else max(longest, last - began)
+        if not succeeded and math.isnan(outage_start):
+            outage_start = sent_at
+        elif succeeded and not math.isnan(outage_start):
+            longest = max(longest, sent_at - outage_start)
+            outage_start = math.nan
+    return longest if math.isnan(outage_start) else max(longest, last - outage_start)
 
 
 def percentile(ordered: list[float], share: float) -> float:
@@ -151,13 +151,13 @@ def percentile(ordered: list[float], share: float) -> float:
 
 
 class _Client:
-    """Sends requests of a plan, over new connections or over idle ones that it keeps."""
+    """Sends a plan's requests, over new connections or idle ones that it has kept open."""
 
     def __init__(self, plan: LoadPlan) -> None:
         """Resolves the plan's host. Raises OSError if that fails."""
         self._plan = plan
-        found = socket.getaddrinfo(plan.host, plan.port, type=socket.SOCK_STREAM)
-        family, _, _, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
+        address_infos = socket.getaddrinfo(plan.host, plan.port, type=socket.SOCK_STREAM)
+        family, _, _, _, address = min(address_infos, key=lambda info: info[0] != socket.AF_INET)
         self._family = family
         self._address = address
         self._idle: list[socket.socket] = []
@@ -169,43 +169,43 @@ class _Client:
 
     def fetch(self) -> Steps[bytes]:
         """Sends a request and returns the body. Raises RequestFailed unless the status is 200."""
-        link = self._idle.pop(0) if self._idle else None
+        sock = self._idle.pop(0) if self._idle else None
         error_prefix = "connect: "
         reusable = False
         try:
-            if link is None:
-                link = socket.socket(self._family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            if sock is None:
+                sock = socket.socket(self._family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
                 with contextlib.suppress(BlockingIOError):
-                    link.connect(self._address)
+                    sock.connect(self._address)
             unsent = self._request
             while unsent:
                 try:
-                    unsent = unsent[link.send(unsent) :]  # also tells why a connection was not made
+                    unsent = unsent[sock.send(unsent) :]  # also raises the error of a failed connect
                 except BlockingIOError:
-                    yield link, selectors.EVENT_WRITE
+                    yield sock, selectors.EVENT_WRITE
             error_prefix = ""
-            status, body, reusable = yield from _read_answer(link)
+            status, body, reusable = yield from _read_response(sock)
         except OSError as error:
             raise RequestFailed(error_prefix + (error.strerror or str(error)).lower()) from error
         finally:
-            if link is not None and reusable and self._plan.keep_alive:
-                self._idle.append(link)
-            elif link is not None:
-                link.close()
+            if sock is not None and reusable and self._plan.keep_alive:
+                self._idle.append(sock)
+            elif sock is not None:
+                sock.close()
         if status != 200:
             raise RequestFailed(f"status {status}")
         return body
 
     def close(self) -> None:
-        for link in self._idle:
-            link.close()
+        for sock in self._idle:
+            sock.close()
 
 
-def _read_answer(link: socket.socket) -> Steps[tuple[int, bytes, bool]]:
+def _read_response(sock: socket.socket) -> Steps[tuple[int, bytes, bool]]:
     """Returns the status, the body and whether the connection can be reused (RFC 9112)."""
     data = b""
     while b"\r\n\r\n" not in data:
-        data += yield from _receive(link, len(data), "connection closed before an answer")
+        data += yield from _receive(sock, len(data), "connection closed before an answer")
     head, _, body = data.partition(b"\r\n\r\n")
     lines = head.decode("latin-1").split("\r\n")
     status_line = lines[0].split()
@@ -213,25 +213,25 @@ def _read_answer(link: socket.socket) -> Steps[tuple[int, bytes, bool]]:
         raise RequestFailed("not an HTTP answer")
     headers = {key.strip().lower(): value.strip() for key, _, value in (line.partition(":") for line in lines[1:])}
     if "content-length" not in headers:
-        while chunk := (yield from _receive(link, len(body))):
+        while chunk := (yield from _receive(sock, len(body))):
             body += chunk
         return int(status_line[1]), body, False
     if not headers["content-length"].isdecimal():
         raise RequestFailed("not an HTTP answer")
     while len(body) < int(headers["content-length"]):
-        body += yield from _receive(link, len(body), "connection closed within an answer")
+        body += yield from _receive(sock, len(body), "connection closed within an answer")
     reusable = status_line[0] == "HTTP/1.1" and headers.get("connection", "").lower() != "close"
     return int(status_line[1]), body, reusable
 
 
-def _receive(link: socket.socket, so_far_bytes: int, closed: str = "") -> Steps[bytes]:
-    """Reads more data. If `closed` is given, EOF raises RequestFailed with that message."""
-    if so_far_bytes > RESPONSE_BYTES_MAX:
+def _receive(sock: socket.socket, received_bytes: int, eof_message: str = "") -> Steps[bytes]:
+    """Reads more data. If `eof_message` is given, EOF raises RequestFailed with that message."""
+    if received_bytes > RESPONSE_BYTES_MAX:
         raise RequestFailed("answer too long")
-    yield link, selectors.EVENT_READ
-    data = link.recv(_RECEIVE_BYTES)
-    if closed and not data:
-        raise RequestFailed(closed)
+    yield sock, selectors.EVENT_READ
+    data = sock.recv(_RECEIVE_BYTES)
+    if eof_message and not data:
+        raise RequestFailed(eof_message)
     return data
 
 
@@ -239,8 +239,8 @@ def _receive(link: socket.socket, so_far_bytes: int, closed: str = "") -> Steps[
 class _Request:
     steps: Steps[bytes]
     sent_unix_seconds: float
-    began_seconds: float
-    due_ran_seconds: float
+    began_seconds: float  # on the monotonic clock
+    due_ran_seconds: float  # the value of `_InFlight._ran_seconds` at which it times out
 
 
 class _InFlight:
@@ -250,12 +250,12 @@ class _InFlight:
         self._tally = tally
         self._timeout_seconds = timeout_seconds
         self._selector = selectors.DefaultSelector()
-        self._links: dict[_Request, socket.socket] = {}  # the oldest first
-        self._ran_seconds = 0.0
-        self._looked_seconds = time.monotonic()
+        self._sockets: dict[_Request, socket.socket] = {}  # the oldest first
+        self._ran_seconds = 0.0  # elapsed time, not counting CPU starvation
+        self._last_wait_seconds = time.monotonic()
 
     def __len__(self) -> int:
-        return len(self._links)
+        return len(self._sockets)
 
     def add(self, steps: Steps[bytes]) -> None:
         self._step(_Request(steps, time.time(), time.monotonic(), self._ran_seconds + self._timeout_seconds))
@@ -266,15 +266,15 @@ class _InFlight:
             self._selector.unregister(key.fd)
             self._step(key.data)
         now = time.monotonic()
-        passed = now - self._looked_seconds
-        self._looked_seconds = now
-        slept = max(passed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
-        self._tally.result.slept_seconds += slept
-        self._ran_seconds += passed - slept
+        elapsed = now - self._last_wait_seconds
+        self._last_wait_seconds = now
+        starved = max(elapsed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
+        self._tally.result.slept_seconds += starved
+        self._ran_seconds += elapsed - starved
         for request in list(
-            itertools.takewhile(lambda pending: pending.due_ran_seconds <= self._ran_seconds, self._links)
+            itertools.takewhile(lambda pending: pending.due_ran_seconds <= self._ran_seconds, self._sockets)
         ):
-            self._selector.unregister(self._links[request])
+            self._selector.unregister(self._sockets[request])
             request.steps.close()
             self._end(request, f"no answer in {self._timeout_seconds:g} s")
 
@@ -283,23 +283,23 @@ class _InFlight:
 
     def _step(self, request: _Request) -> None:
         try:
-            self._links[request], event = next(request.steps)
-        except StopIteration as answered:
-            self._end(request, "", answered.value)
+            self._sockets[request], event = next(request.steps)
+        except StopIteration as stop:
+            self._end(request, "", stop.value)
         except RequestFailed as error:
             self._end(request, str(error))
         else:
-            self._selector.register(self._links[request], event, request)
+            self._selector.register(self._sockets[request], event, request)
 
     def _end(self, request: _Request, reason: str, body: bytes = b"") -> None:
-        self._links.pop(request, None)
+        self._sockets.pop(request, None)
         self._tally.add(request.sent_unix_seconds, time.monotonic() - request.began_seconds, reason, body)
 
 
 def run_load(plan: LoadPlan, stopped: Callable[[], bool] = lambda: False) -> LoadResult:
     """Sends requests until the plan ends or `stopped` returns True, then waits for the pending ones.
 
-    Raises OSError where the plan's host has no address.
+    Raises OSError if the plan's host has no address.
     """
     client = _Client(plan)
     tally = _Tally()
@@ -357,7 +357,7 @@ def main() -> int:
         parser.error(str(error))
     signals: list[int] = []
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda caught, _: signals.append(caught))
+        signal.signal(number, lambda signal_number, _: signals.append(signal_number))
     try:
         result = run_load(plan, lambda: bool(signals))
     except OSError as error:

@@ -21,14 +21,14 @@ LAB_PROGRAMS = {
     "nsenter": "util-linux",
     "unshare": "util-linux",
 }
-DEMO_PROGRAMS = {**LAB_PROGRAMS, "busybox": "busybox-static"}  # its images are built here
+DEMO_PROGRAMS = {**LAB_PROGRAMS, "busybox": "busybox-static"}  # the demo builds its images from BusyBox
 _ROOT_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")  # `su` leaves them out of PATH
 
 
 def check_machine(programs: Mapping[str, str] = LAB_PROGRAMS) -> None:
     """Raises LabError that lists every missing requirement and the command that fixes it."""
-    known = os.environ.get("PATH", os.defpath).split(os.pathsep)
-    os.environ["PATH"] = os.pathsep.join(dict.fromkeys([*known, *_ROOT_FOLDERS]))
+    path_folders = os.environ.get("PATH", os.defpath).split(os.pathsep)
+    os.environ["PATH"] = os.pathsep.join(dict.fromkeys([*path_folders, *_ROOT_FOLDERS]))
     problems = []
     missing = [name for name in programs if shutil.which(name) is None]
     if missing:
@@ -44,7 +44,10 @@ def check_machine(programs: Mapping[str, str] = LAB_PROGRAMS) -> None:
 
 
 def claim_state_folder(folder: Path, *, is_default: bool) -> None:
-    """Empties the folder of an earlier lab, which a reboot leaves behind. Refuses one with somebody else's files."""
+    """Prepares a lab's state folder, emptying one that an earlier lab left behind, as after a reboot.
+
+    Raises LabError if the folder has other files.
+    """
     marker = folder / ".fairway-lab"
     try:
         if is_default or marker.exists():
@@ -60,13 +63,13 @@ def claim_state_folder(folder: Path, *, is_default: bool) -> None:
 def check_state_folder(folder: Path) -> None:
     """Rejects a folder on overlayfs, on which containerd cannot stack its own overlays."""
     existing = nearest_existing(folder)
-    best = ("", "")
+    deepest_mount = ("", "")
     for line in Path("/proc/self/mounts").read_text().splitlines():
         _, target, kind = line.split()[:3]
         prefix = target.rstrip("/") + "/"
-        if f"{existing.resolve()}/".startswith(prefix) and len(target) >= len(best[0]):
-            best = (target, kind)
-    if best[1] == "overlay":
+        if f"{existing.resolve()}/".startswith(prefix) and len(target) >= len(deepest_mount[0]):
+            deepest_mount = (target, kind)
+    if deepest_mount[1] == "overlay":
         raise LabError(
             f"{folder} is on overlayfs, on which containers cannot be unpacked: "
             "name a folder on another file system with --state-folder (a tmpfs will do)"

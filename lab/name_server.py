@@ -1,7 +1,7 @@
 """Serves DNS to a lab's hosts, as `python name_server.py ADDRESS`. It uses only the standard library.
 
-A lab has no way out, so the server answers that a name does not exist, and asks no other server. Its process holds the
-network namespace of the lab's switch.
+A lab has no route to the outside, so the server answers every query with NXDOMAIN and forwards none. Its process also
+holds the network namespace of the lab's switch.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ def answer(query: bytes) -> bytes:
     end += 1 + _TYPE_AND_CLASS_BYTES
     if end > len(query):
         return b""
-    number, flags, questions, *_ = _HEADER.unpack_from(query)
+    query_id, flags, questions, *_ = _HEADER.unpack_from(query)
     if flags & _RESPONSE or questions != 1:
         return b""
     flags = _RESPONSE | flags & _RECURSION_DESIRED | _RECURSION_AVAILABLE | _NAME_ERROR
-    return _HEADER.pack(number, flags, 1, 0, 0, 0) + query[_HEADER.size : end]
+    return _HEADER.pack(query_id, flags, 1, 0, 0, 0) + query[_HEADER.size : end]
 
 
-def _bound(kind: socket.SocketKind, address: str) -> socket.socket:
+def _bound_socket(kind: socket.SocketKind, address: str) -> socket.socket:
     server = socket.socket(socket.AF_INET, kind)
     server.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)  # the switch gets its address after this process has started
     server.bind((address, PORT))
@@ -64,8 +64,8 @@ def _serve_tcp(server: socket.socket) -> None:
 
 
 def main() -> None:
-    udp = _bound(socket.SOCK_DGRAM, sys.argv[1])
-    tcp = _bound(socket.SOCK_STREAM, sys.argv[1])
+    udp = _bound_socket(socket.SOCK_DGRAM, sys.argv[1])
+    tcp = _bound_socket(socket.SOCK_STREAM, sys.argv[1])
     tcp.listen()
     threading.Thread(target=_serve_tcp, args=[tcp], daemon=True).start()
     print("ready", flush=True)

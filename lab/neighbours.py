@@ -88,10 +88,10 @@ def commands(names: Sequence[str]) -> list[list[str]]:
 
 def daemons(names: Sequence[str], cgroup_parent: str, log_folder: str) -> list[DaemonSetup]:
     """Returns the daemons to run. `cgroup_parent` is the parent cgroup of the host's containers."""
-    found = []
+    setups = []
     for name in names:
         neighbour = NEIGHBOURS[name]
         command = [*neighbour.command, *([f"--cgroup-parent={cgroup_parent}"] if name == "docker" else [])]
         if neighbour.command:
-            found.append(DaemonSetup(name, command, f"{log_folder}/{name}.log", neighbour.ready_path))
-    return found
+            setups.append(DaemonSetup(name, command, f"{log_folder}/{name}.log", neighbour.ready_path))
+    return setups

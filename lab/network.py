@@ -77,15 +77,15 @@ class LabNetwork:
     def public_address(self, name: str) -> str:
         """Returns the address that other sites see for a host, a client or a home site's router."""
         self._reload()
-        found = self._record.hosts.get(name) or self._record.clients.get(name)
-        if found is not None and not found.site:
-            return found.address
-        site = self._site(found.site if found else name)
+        entry = self._record.hosts.get(name) or self._record.clients.get(name)
+        if entry is not None and not entry.site:
+            return entry.address
+        site = self._site(entry.site if entry else name)
         if site.kind == HOME:
             return f"{public_prefix(site.number)}.{site.router_byte}"
-        if found is None:
+        if entry is None:
             raise LabError(f"each host of site {name} has a public address of its own: name the host")
-        return f"{public_prefix(site.number)}.{found.address.rpartition('.')[2]}"
+        return f"{public_prefix(site.number)}.{entry.address.rpartition('.')[2]}"
 
     def is_cut(self, site: str) -> bool:
         self._reload()
@@ -94,11 +94,11 @@ class LabNetwork:
     def partitions(self) -> dict[str, list[str]]:
         """Maps bridges to their hosts and clients. Without a partition, the only bridge is "main"."""
         self._reload()
-        found: dict[str, list[str]] = {}
+        ports_by_bridge: dict[str, list[str]] = {}
         if self._record.switch is not None and alive(self._record.switch):
             for port, bridge in switch.ports(self._record.switch).items():
-                found.setdefault(bridge, []).append(port)
-        return found
+                ports_by_bridge.setdefault(bridge, []).append(port)
+        return ports_by_bridge
 
     def capture(self) -> contextlib.AbstractContextManager[list[capture.Packet]]:
         """Records what leaves the sites while the `with` block runs."""
@@ -132,8 +132,8 @@ class LabNetwork:
             for entry in entries:
                 internet.set_cut(self._switch(), entry, cut=False)
                 entry.cut = False
-            present = switch.ports(self._switch())
-            moved = [port for port, bridge in present.items() if bridge != switch.MAIN_BRIDGE]
+            bridge_by_port = switch.ports(self._switch())
+            moved = [port for port, bridge in bridge_by_port.items() if bridge != switch.MAIN_BRIDGE]
             switch.move_ports(self._switch(), moved, switch.MAIN_BRIDGE)
             switch.drop_side_bridges(self._switch())
             record.partition_count = 0
@@ -174,13 +174,13 @@ class LabNetwork:
             if entry is None or not alive(entry.holder):
                 site = entry.site if entry else site
                 address = entry.address if entry else self._free_client_address(site)
-                plug, gateway = record.plug(site)
+                router, gateway = record.plug(site)
                 entry = record.clients[name] = ClientRecord(address, switch.hold_namespace(), site)
-                switch.connect(plug or self._switch(), entry.holder, name, address, gateway)
+                switch.connect(router or self._switch(), entry.holder, name, address, gateway)
             elif site not in ("", entry.site):
                 raise LabError(f"client {name} is not in site {site}; choose another name for one that is")
-            near = via or [host for host, found in record.hosts.items() if found.site == entry.site]
-            hops = [self._host(host).address for host in near]
+            gateway_hosts = via or [host for host, host_entry in record.hosts.items() if host_entry.site == entry.site]
+            hops = [self._host(host).address for host in gateway_hosts]
             hops = hops if record.sites else [both_addresses(hop)[0] for hop in hops]
             if hops:
                 nexthops = f"via {hops[0]}" if len(hops) == 1 else " ".join(f"nexthop via {hop}" for hop in hops)
@@ -190,10 +190,10 @@ class LabNetwork:
     # ---- internals -------------------------------------------------------------------------------
 
     def _free_client_address(self, site: str) -> str:
-        taken = {other.address for other in self._record.clients.values() if other.site == site}
+        used_addresses = {other.address for other in self._record.clients.values() if other.site == site}
         for number in range(CLIENT_COUNT_MAX):
             address = f"{self._site(site).lan_prefix}.{FIRST_CLIENT + number}" if site else client_address(number + 1)
-            if address not in taken:
+            if address not in used_addresses:
                 return address
         raise LabError(f"a lab has at most {CLIENT_COUNT_MAX} clients")
 

@@ -82,7 +82,7 @@ def namespace_pids(init: ProcessMark) -> dict[int, int]:
         namespace = Path(f"/proc/{init.pid}/ns/pid").readlink()
     except OSError:
         return {}
-    found: dict[int, int] = {}
+    pids: dict[int, int] = {}
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
             continue
@@ -91,8 +91,8 @@ def namespace_pids(init: ProcessMark) -> dict[int, int]:
                 continue
             status = (entry / "status").read_text()
         except OSError:
-            continue  # it ended while we looked
+            continue  # the process has just exited
         for line in status.splitlines():
             if line.startswith("NSpid:"):
-                found[int(line.split()[-1])] = int(entry.name)
-    return found
+                pids[int(line.split()[-1])] = int(entry.name)
+    return pids

@@ -22,18 +22,18 @@ LOCK_TIMEOUT_SECONDS = 120.0
 class HostRecord:
     number: int
     address: str
-    init: ProcessMark | None = None  # None: powered off
-    build: str = ""  # source tree that its fairwayd runs from; empty: this one
+    init: ProcessMark | None = None  # None while powered off
+    build: str = ""  # source tree that its fairwayd runs from; empty means this one
     power_cuts: int = 0
     site: str = ""
     paused: bool = False
-    cpu_millis_max: int = 0  # 0: it is not throttled
+    cpu_millis_max: int = 0  # 0 if it is not throttled
 
 
 @dataclass
 class ClientRecord:
     address: str
-    holder: ProcessMark
+    holder: ProcessMark  # holds its network namespace
     site: str = ""
 
 
@@ -62,7 +62,7 @@ class LabRecord:
     name: str
     state_folder: str
     boot_id: str  # PIDs are valid only during this boot of the machine
-    daemon_command: list[str] = field(default_factory=list)  # empty: fairwayd
+    daemon_command: list[str] = field(default_factory=list)  # empty means fairwayd
     host_cpu_millis: int = 4000
     host_memory_bytes: int = 4 << 30
     switch: ProcessMark | None = None
@@ -72,19 +72,19 @@ class LabRecord:
     partition_count: int = 0  # bridges made for partitions since the last heal
     cluster_formed: bool = False
     ipv6_underlay: bool = False  # hosts reach each other by IPv6
-    tree: str = ""  # folder with the hosts' system; empty: the machine's own
+    tree: str = ""  # folder with the hosts' system; empty means the machine's own
     beside: list[str] = field(default_factory=list)  # keys of neighbours.NEIGHBOURS
     bare: bool = False  # hosts have no Fairway until it is installed there
     systemd: bool = False  # bare hosts use systemd as their init
-    settings: dict[str, str] = field(default_factory=dict)  # by host: the end of its fairwayd.toml
-    disk_bytes: int = 0  # of each host's own disk (disk.py); 0: hosts write to the machine's
-    sites: dict[str, SiteRecord] = field(default_factory=dict)  # none: all hosts are on the switch
+    settings: dict[str, str] = field(default_factory=dict)  # by host, text appended to its fairwayd.toml
+    disk_bytes: int = 0  # size of each host's own disk (disk.py); with 0, hosts use the machine's disk
+    sites: dict[str, SiteRecord] = field(default_factory=dict)  # if empty, all hosts are on the switch
     delay_line: ProcessMark | None = None
 
     def plug(self, site: str) -> tuple[ProcessMark | None, str]:
         """Returns the router and gateway address of a site, or those of the switch if `site` is empty."""
-        found = self.sites.get(site)
-        return (found.router, found.gateway) if found else (self.switch, SWITCH_ADDRESS)
+        entry = self.sites.get(site)
+        return (entry.router, entry.gateway) if entry else (self.switch, SWITCH_ADDRESS)
 
 
 def boot_id() -> str:
@@ -109,7 +109,8 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     except ValueError as error:
         raise LabError(f"{file} cannot be read ({error}); remove the lab: fairway lab down {name}") from None
     record = LabRecord(**value)
-    record.switch, record.page = _mark(value["switch"]), _mark(value.get("page"))
+    record.switch = _mark(value["switch"])
+    record.page = _mark(value.get("page"))
     record.hosts = {
         host: HostRecord(**{**entry, "init": _mark(entry["init"])}) for host, entry in value["hosts"].items()
     }

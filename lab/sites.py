@@ -13,7 +13,7 @@ NAT = "nat"  # each host has a private address, and a public one that the router
 HOME = "home"  # hosts share the router's address, and only replies get in
 KINDS = (PUBLIC, NAT, HOME)
 SITE_COUNT_MAX = 20
-DELAY_MS_DEFAULT = 40  # of a round trip between two sites
+DELAY_MS_DEFAULT = 40  # round-trip time between two sites
 DELAY_MS_MAX = 2000
 # The last bytes of addresses in a site.
 FIRST_HOST = 11
@@ -30,18 +30,18 @@ class Site:
 
     name: str
     kind: str = PUBLIC
-    hosts: int = 1  # at the start
+    hosts: int = 1  # number of hosts when the lab is created
     region: str = ""
 
 
 def parse_sites(text: str) -> list[Site]:
-    """Reads `cloud=nat,rented=public:2` or `eu/fra=public,us/nyc=public`. Raises LabError."""
+    """Parses `cloud=nat,rented=public:2` or `eu/fra=public,us/nyc=public`. Raises LabError."""
     sites = []
-    for word in text.split(","):
-        found = _SITE.fullmatch(word.strip())
-        if found is None:
-            raise LabError(f"{word!r} is not a site: write {SYNTAX}, such as rented=public:2")
-        sites.append(Site(found["name"], found["kind"], int(found["hosts"] or 1), found["region"] or ""))
+    for entry in text.split(","):
+        match = _SITE.fullmatch(entry.strip())
+        if match is None:
+            raise LabError(f"{entry!r} is not a site: write {SYNTAX}, such as rented=public:2")
+        sites.append(Site(match["name"], match["kind"], int(match["hosts"] or 1), match["region"] or ""))
     check_sites(sites)
     return sites
 

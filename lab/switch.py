@@ -1,8 +1,8 @@
 """Builds a lab's underlay: a bridge in its own network namespace that connects the hosts and clients.
 
-One process holds each namespace; when it ends, the kernel takes bridge, cables and addresses
-away. A partition is a second bridge: the cut hosts' ports move to it, so links stay up and packets do not
-arrive, as when a cable between two switches breaks.
+One process holds each namespace. When it exits, the kernel removes the namespace's bridge, veth links and addresses. A
+partition moves the ports of the isolated hosts to a second bridge. Their links stay up but packets do not arrive, as
+when a cable between two switches breaks.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ def hold_namespace(program: Sequence[str] = ("sh", "-c", "echo ready; exec sleep
 
 
 def start_lasting(command: Sequence[str], failure: str) -> ProcessMark:
-    """Starts a process that outlives this one, and waits for its first line. `failure` begins the LabError."""
+    """Starts a process that outlives this one, and waits for its first line of output.
+
+    If there is none, raises LabError with `failure` as the start of the message.
+    """
     process = subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True
     )
@@ -97,8 +100,8 @@ def make_switch() -> ProcessMark:
     return holder
 
 
-def connect(switch: ProcessMark, end: ProcessMark, name: str, address: str, gateway: str = SWITCH_ADDRESS) -> None:
-    """Connects eth0 in `end`'s namespace to port `name` of the switch, replacing any existing link.
+def connect(switch: ProcessMark, peer: ProcessMark, name: str, address: str, gateway: str = SWITCH_ADDRESS) -> None:
+    """Connects eth0 in `peer`'s namespace to port `name` of the switch, replacing any existing link.
 
     The MAC address derives from the IP address, so it survives a power cut like a real card's. Otherwise peers would
     use a stale ARP entry for up to eight seconds (DELAY, then three probes).
@@ -117,17 +120,17 @@ def connect(switch: ProcessMark, end: ProcessMark, name: str, address: str, gate
     configure(
         switch,
         [
-            f"link add {name} type veth peer name eth0 address {_mac(ipv4)} netns {end.pid}",
+            f"link add {name} type veth peer name eth0 address {_mac(ipv4)} netns {peer.pid}",
             f"link set {name} master {MAIN_BRIDGE}",
             f"link set {name} up",
         ],
     )
-    configure(end, ["link set lo up", *addresses, "link set eth0 up", f"route add default via {gateway}", *routes])
+    configure(peer, ["link set lo up", *addresses, "link set eth0 up", f"route add default via {gateway}", *routes])
 
 
 def _mac(address: str) -> str:
     """Derives a locally administered MAC address from an IPv4 address."""
-    return "02:fa:" + ":".join(f"{int(part):02x}" for part in address.split("."))
+    return "02:fa:" + ":".join(f"{int(octet):02x}" for octet in address.split("."))
 
 
 def _addresses(address: str, device: str) -> list[str]:
@@ -144,8 +147,10 @@ def disconnect(switch: ProcessMark, name: str) -> None:
 
 
 def set_silent(switch: ProcessMark, name: str, *, silent: bool) -> None:
-    """Makes the port drop all packets, or pass them again. No bridge forwards for a dormant port, and its other end
-    keeps its carrier."""
+    """Makes the port drop all packets, or pass them again.
+
+    A bridge forwards nothing for a dormant port, while the link's other end keeps its carrier.
+    """
     _change_port(switch, name, f"link set {name} {'mode dormant state dormant' if silent else 'mode default state up'}")
 
 
@@ -161,13 +166,13 @@ def _change_port(switch: ProcessMark, name: str, line: str) -> None:
 def ports(switch: ProcessMark) -> dict[str, str]:
     """Maps port names to their bridges."""
     listing = output(switch, ["ip", "-o", "link", "show", "type", "veth"])
-    found: dict[str, str] = {}
+    bridge_by_port: dict[str, str] = {}
     for line in listing.splitlines():
         fields = line.split()
         name = fields[1].rstrip(":").partition("@")[0]
         if "master" in fields:  # the uplinks of sites are on no bridge
-            found[name] = fields[fields.index("master") + 1]
-    return found
+            bridge_by_port[name] = fields[fields.index("master") + 1]
+    return bridge_by_port
 
 
 def move_ports(switch: ProcessMark, names: Sequence[str], bridge: str) -> None:
@@ -192,13 +197,13 @@ def _bridges(switch: ProcessMark) -> list[str]:
     return [line.split()[1].rstrip(":") for line in listing.splitlines()]
 
 
-def output(holder: ProcessMark, argv: Sequence[str], given: str = "") -> str:
-    """Runs a program in the namespace of `holder` with input `given`, and returns its output. Raises LabError."""
+def output(holder: ProcessMark, argv: Sequence[str], input_text: str = "") -> str:
+    """Runs a program in the namespace of `holder`, feeds it `input_text` and returns its output. Raises LabError."""
     command = in_network(holder, argv)
-    done = subprocess.run(
-        command, input=given, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_SECONDS, check=False
+    result = subprocess.run(
+        command, input=input_text, capture_output=True, text=True, timeout=_COMMAND_TIMEOUT_SECONDS, check=False
     )
-    if done.returncode != 0:
-        asked = "; ".join(given.splitlines()) or " ".join(argv)
-        raise LabError(f"the lab's network could not be set up: {done.stderr.strip()} (in: {asked})")
-    return done.stdout
+    if result.returncode != 0:
+        attempted = "; ".join(input_text.splitlines()) or " ".join(argv)
+        raise LabError(f"the lab's network could not be set up: {result.stderr.strip()} (in: {attempted})")
+    return result.stdout

@@ -54,7 +54,7 @@ def unmount(target: str, flags: int = 0) -> None:
 
 
 def change_root(folder: str) -> None:
-    """Makes the mount at `folder` the root of the caller's mount namespace; nothing is left of the old one."""
+    """Makes the mount at `folder` the root of the caller's mount namespace, and detaches the old root."""
     os.chdir(folder)
     _check_result(_libc.pivot_root(b".", b"."), f"change of the root to {folder}")
     unmount(".", UNMOUNT_DETACH)

@@ -1,7 +1,7 @@
 """Boots systemd as a lab host's init, isolated from the machine.
 
-It gets devices and control groups of its own, cannot write the kernel's settings but those of its network, and lacks
-the capabilities to reboot, load modules or set the clock. `systemctl poweroff` ends the host only.
+systemd gets its own devices and cgroups. It can write only the kernel's network settings, and lacks the capabilities to
+reboot, load modules or set the clock. `systemctl poweroff` stops only the lab host.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from lab import cgroups, system_calls
 _NEW_CGROUP = 0x02000000  # <linux/sched.h>
 _MOUNT_SECONDS_MAX = 30
 _DEVICES = ("null", "zero", "full", "random", "urandom", "tty", "net/tun")
-_DROPPED = "-sys_boot,-sys_module,-sys_time,-sys_rawio,-syslog,-wake_alarm,-audit_control,-audit_read,-mac_admin"
-_MASKED = (
+_DROPPED_CAPABILITIES = (
+    "-sys_boot,-sys_module,-sys_time,-sys_rawio,-syslog,-wake_alarm,-audit_control,-audit_read,-mac_admin"
+)
+_MASKED_UNITS = (
     *("systemd-sysctl.service", "systemd-binfmt.service", "proc-sys-fs-binfmt_misc.automount"),
     *("systemd-random-seed.service", "systemd-modules-load.service", "dev-hugepages.mount", "getty.target"),
     *("timers.target", "e2scrub_reap.service", "systemd-firstboot.service"),
@@ -47,7 +49,7 @@ def boot(cgroup_parent: str) -> NoReturn:
     for root in hierarchies:
         _join(root, Path(cgroup_parent.lstrip("/"), "system"))
     system_calls.unshare(_NEW_CGROUP)
-    _own_devices()
+    _mount_private_dev()
     subprocess.run(["sh", "-ec", _MOUNTS], check=True, timeout=_MOUNT_SECONDS_MAX)
     hybrid = len(hierarchies) > 1
     if hybrid:
@@ -58,14 +60,14 @@ def boot(cgroup_parent: str) -> NoReturn:
             system_calls.mount("cgroup2", str(root), "cgroup2")
         else:
             system_calls.mount("cgroup", str(root), "cgroup", 0, root.name.replace("systemd", "none,name=systemd"))
-    for unit in _MASKED:
+    for unit in _MASKED_UNITS:
         with contextlib.suppress(FileExistsError):
             Path("/etc/systemd/system", unit).symlink_to("/dev/null")
     Path("/usr/sbin/policy-rc.d").unlink(missing_ok=True)  # packages start their services, as on a server
-    command = ["setpriv", f"--bounding-set={_DROPPED}", "/lib/systemd/systemd", "--unit=multi-user.target"]
+    command = ["setpriv", f"--bounding-set={_DROPPED_CAPABILITIES}", "/lib/systemd/systemd", "--unit=multi-user.target"]
     if hybrid:
         command += ["systemd.unified_cgroup_hierarchy=0", "SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1"]
-    os.execve("/usr/bin/setpriv", command, {"container": "fairway-lab"})  # noqa: S606 no shell is the point
+    os.execve("/usr/bin/setpriv", command, {"container": "fairway-lab"})  # noqa: S606 deliberately without a shell
 
 
 def _join(root: Path, group: Path) -> None:
@@ -80,7 +82,7 @@ def _join(root: Path, group: Path) -> None:
     (folder / "cgroup.procs").write_text("0")
 
 
-def _own_devices() -> None:
+def _mount_private_dev() -> None:
     numbers = {path: path.stat().st_rdev for name in _DEVICES if (path := Path("/dev", name)).exists()}
     system_calls.unmount("/dev", system_calls.UNMOUNT_DETACH)
     system_calls.mount("tmpfs", "/dev", "tmpfs", system_calls.MOUNT_NO_SUID, "mode=755")

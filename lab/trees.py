@@ -2,7 +2,7 @@
 
 Each holds Fairway's dependencies and the programs of neighbours.py. The Python dependencies are both installed (for
 hosts that run this source tree) and kept as wheels (for `install.sh`, since a lab host has no network outside the lab).
-It is built once and never changed: hosts write into overlay layers above it.
+A tree is built once and never changed, because hosts write to overlay layers above it.
 """
 
 from __future__ import annotations
@@ -179,12 +179,12 @@ def _lock_files() -> list[Path]:
 
 def filter_lock_file(lock: str, minor: int) -> str:
     """Filters a lock file for Python 3.`minor`, since pip would evaluate markers for its own version."""
-    kept = []
+    entries = []
     for entry in re.split(r"\n(?=\w)", lock):
         marker = _VERSION_MARKER.search(entry)
         if marker is None or (minor < int(marker[2])) == (marker[1] == "<"):
-            kept.append(_VERSION_MARKER.sub("", entry))
-    return "\n".join(kept)
+            entries.append(_VERSION_MARKER.sub("", entry))
+    return "\n".join(entries)
 
 
 def run_script(log: Path, script: str, *arguments: str) -> None:

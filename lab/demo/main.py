@@ -19,7 +19,7 @@ from lab.machine import DEMO_PROGRAMS, check_machine
 def main(down: bool, keep: bool, name: str = NAME) -> int:
     """Runs the demo and returns its exit status. On a terminal, the lab is kept by default."""
     keep = keep or (sys.stdout.isatty() and not down and "CI" not in os.environ)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that what was made is taken down
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # exit cleanly, so that the lab is taken down
     try:
         check_machine(DEMO_PROGRAMS)
     except LabError as error:
@@ -48,7 +48,7 @@ def main(down: bool, keep: bool, name: str = NAME) -> int:
             story.lab.down()
             screen.done("the lab is down; nothing of it is left")
     if keep and finished:
-        _look_around(screen, name)
+        _suggest_commands(screen, name)
     screen.finish()
     if keep and finished and story.lab is not None and not _show_page(story.lab, screen):
         return 1
@@ -81,7 +81,7 @@ def _show_logs(lab: Lab) -> None:
             print(f"\n--- {host}: the last of fairwayd's log\n{text}", file=sys.stderr)
 
 
-def _look_around(screen: Screen, name: str) -> None:
+def _suggest_commands(screen: Screen, name: str) -> None:
     screen.section("Your turn", "All of it is still running.")
     fairway = str(hosts_on.program_folder() / "fairway")
     for arguments in (

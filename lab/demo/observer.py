@@ -25,9 +25,9 @@ class TaskSight:
     name: str
     service: str
     address: str
-    host: str  # empty while it waits for one
+    host: str  # empty while the task waits for a host
     ready: bool
-    state_text: str  # state, and why
+    state_text: str  # the state and its reason
 
 
 @dataclass(frozen=True)
@@ -94,9 +94,9 @@ class Observer:
             )
             for task in reply.tasks
         ]
-        wanted = {service.meta.name: service.spec.replicas for service in reply.services}
+        replicas = {service.meta.name: service.spec.replicas for service in reply.services}
         ready = {view.node.meta.name: view.node.state == objects_pb2.NODE_STATE_READY for view in nodes}
-        return ClusterSight(tasks, wanted, ready)
+        return ClusterSight(tasks, replicas, ready)
 
     @_as_lab_errors()
     def leader(self) -> str:
@@ -116,17 +116,17 @@ class Observer:
         self, condition: Callable[[ClusterSight], bool], what: str, timeout_seconds: float
     ) -> tuple[ClusterSight, float]:
         """Polls until `condition` holds, and returns the state and elapsed seconds. Raises LabError on timeout."""
-        began = time.monotonic()
-        last = "the cluster did not answer"
-        while time.monotonic() - began < timeout_seconds:
+        start_time = time.monotonic()
+        last_status = "the cluster did not answer"
+        while time.monotonic() - start_time < timeout_seconds:
             try:
-                sight = self.look()
+                state = self.look()
             except LabError as error:
-                last = str(error)
+                last_status = str(error)
             else:
-                if condition(sight):
-                    return sight, time.monotonic() - began
-                waiting = [f"{task.name}: {task.state_text}" for task in sight.tasks if not task.ready]
-                last = "; ".join(waiting) or f"hosts ready: {sight.hosts}"
+                if condition(state):
+                    return state, time.monotonic() - start_time
+                unready = [f"{task.name}: {task.state_text}" for task in state.tasks if not task.ready]
+                last_status = "; ".join(unready) or f"hosts ready: {state.hosts}"
             time.sleep(_POLL_SECONDS)
-        raise LabError(f"{what}: not within {timeout_seconds:.0f} s. Seen last: {last}")
+        raise LabError(f"{what}: not within {timeout_seconds:.0f} s. Seen last: {last_status}")

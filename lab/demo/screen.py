@@ -8,11 +8,11 @@ from collections.abc import Sequence
 
 
 class Screen:
-    """Prints to standard output; every line is complete when it is printed, so a pipe gets the same text."""
+    """Prints to standard output in complete lines, so that a pipe gets the same text as a terminal."""
 
     def __init__(self) -> None:
         self._colours = sys.stdout.isatty()
-        self._began = time.monotonic()
+        self._start_time = time.monotonic()
         self._section = 0
 
     def _styled(self, text: str, code: str) -> str:
@@ -30,8 +30,8 @@ class Screen:
             self._print(self._styled(f"   {text}", "2"))
 
     def done(self, text: str, seconds: float | None = None) -> None:
-        took = "" if seconds is None else self._styled(f"  {seconds:.1f} s", "2")
-        self._print(f"   {self._styled('✓', '32')} {text}{took}")
+        duration = "" if seconds is None else self._styled(f"  {seconds:.1f} s", "2")
+        self._print(f"   {self._styled('✓', '32')} {text}{duration}")
 
     def bad(self, text: str) -> None:
         self._print(f"   {self._styled('✗', '31')} {text}")
@@ -55,4 +55,4 @@ class Screen:
 
     def finish(self) -> None:
         self._print()
-        self._print(self._styled(f"That took {time.monotonic() - self._began:.0f} s.", "1"))
+        self._print(self._styled(f"That took {time.monotonic() - self._start_time:.0f} s.", "1"))

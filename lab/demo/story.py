@@ -47,24 +47,24 @@ class Story:
         self._screen.section("Images", "Built from this machine's Debian packages; nothing is pulled.")
         self._build_images()
         self._screen.section("Three hosts become one cluster", "Each host is a set of namespaces with its own daemons.")
-        began = time.monotonic()
+        start_time = time.monotonic()
         self.lab = lab = Lab.make(
-            self._name, HOST_COUNT, progress=lambda text: self._screen.done(text, time.monotonic() - began)
+            self._name, HOST_COUNT, progress=lambda text: self._screen.done(text, time.monotonic() - start_time)
         )
         self._screen.section("Deploy a Compose file", f"{_HERE / 'compose.yaml'}: web asks api, api counts in redis.")
         self._deploy(lab)
         observer = Observer(lab.socket("host-1"), APP)
         try:
-            sight, _ = observer.wait(ClusterSight.complete, "every task is ready", READY_SECONDS_MAX)
-            self._show_tasks(sight)
+            state, _ = observer.wait(ClusterSight.complete, "every task is ready", READY_SECONDS_MAX)
+            self._show_tasks(state)
             vips = observer.vips()
             self._screen.section(
                 "Every service answers, on every host", "By its virtual address and its published port."
             )
-            self._reach(lab, vips)
+            self._check_reachability(lab, vips)
         finally:
             observer.close()
-        redis_host = sight.of_service("redis")[0].host
+        redis_host = state.of_service("redis")[0].host
         others = [host for host in lab.hosts() if host != redis_host]
         lab.client("visitor", via=[redis_host])
         observer = Observer(lab.socket(redis_host), APP)
@@ -78,23 +78,23 @@ class Story:
 
     def _build_images(self) -> None:
         for name in _IMAGES:
-            began = time.monotonic()
+            start_time = time.monotonic()
             path = images.build(name)
             self._archives.append(path)
             size = path.stat().st_size / 1e6
-            self._screen.done(f"{images.RECIPES[name].settings.name} ({size:.0f} MB)", time.monotonic() - began)
+            self._screen.done(f"{images.RECIPES[name].settings.name} ({size:.0f} MB)", time.monotonic() - start_time)
 
     def _deploy(self, lab: Lab) -> None:
         for archive in self._archives:
             self._fairway(lab, "host-1", ["image", "load", str(archive)])
         self._fairway(lab, "host-1", ["deploy", str(_HERE / "compose.yaml")])
 
-    def _show_tasks(self, sight: ClusterSight) -> None:
+    def _show_tasks(self, state: ClusterSight) -> None:
         rows = [("TASK", "HOST", "ADDRESS")]
-        rows += sorted((task.name, task.host, task.address) for task in sight.tasks if task.ready)
+        rows += sorted((task.name, task.host, task.address) for task in state.tasks if task.ready)
         self._screen.table(rows)
 
-    def _reach(self, lab: Lab, vips: dict[str, str]) -> None:
+    def _check_reachability(self, lab: Lab, vips: dict[str, str]) -> None:
         rows = [["FROM", "web by VIP", "api by VIP", "redis by VIP", "web by port 8080 of each host"]]
         visits: list[int] = []
         for host in lab.hosts():
@@ -108,51 +108,51 @@ class Story:
             results: list[dict[str, Any]] = json.loads(lab.run_in(host, command).stdout)
             cells = [f"{'ok' if result['ok'] else 'FAILED'} {result['ms']:.0f} ms" for result in results]
             rows.append([host, *cells[:3], ", ".join(cells[3:])])
-            for url, one in zip(urls, results, strict=True):
-                if not one["ok"]:
-                    self._fall_short(f"{url} did not answer on {host}: {one['text']}")
+            for url, probe in zip(urls, results, strict=True):
+                if not probe["ok"]:
+                    self._record_failure(f"{url} did not answer on {host}: {probe['text']}")
                 elif url.startswith("http"):
-                    visits.append(json.loads(one["text"])["visits"])
+                    visits.append(json.loads(probe["text"])["visits"])
         self._screen.table(rows)
         if visits == sorted(set(visits)):
             self._screen.done(f"one Redis counted them all: visits {visits[0]} to {visits[-1]}")
         elif visits:
-            self._fall_short(f"the visits were not counted one by one: {visits}")
+            self._record_failure(f"the visits were not counted one by one: {visits}")
 
     def _power_cut(self, lab: Lab, observer: Observer, victim: str, vip: str) -> None:
         self._screen.section(
             "A host dies", f"Its power is cut while a visitor sends {RATE_PER_SECOND} requests a second."
         )
-        led = observer.leader() == victim
-        lost = [task for task in observer.look().on_host(victim) if task.ready]
+        was_leader = observer.leader() == victim
+        lost_tasks = [task for task in observer.look().on_host(victim) if task.ready]
         load = self._start_load(lab, vip)
         try:
             time.sleep(STEADY_SECONDS)
             self._screen.command(["fairway", "lab", "kill", "--name", self._name, victim])
-            began = time.monotonic()
+            start_time = time.monotonic()
             lab.kill(victim)
             self._screen.done(
-                f"{victim} is gone at once{', and it led the cluster' if led else ''}; "
-                f"lost: {', '.join(sorted(task.name for task in lost)) or 'no task'}"
+                f"{victim} is gone at once{', and it led the cluster' if was_leader else ''}; "
+                f"lost: {', '.join(sorted(task.name for task in lost_tasks)) or 'no task'}"
             )
-            observer.wait(lambda sight: not sight.hosts.get(victim, True), "the loss is seen", REPLACED_SECONDS_MAX)
-            self._screen.done("the cluster has seen that it is down", time.monotonic() - began)
-            sight, _ = observer.wait(
-                lambda sight: sight.complete(without_host=victim),
+            observer.wait(lambda state: not state.hosts.get(victim, True), "the loss is seen", REPLACED_SECONDS_MAX)
+            self._screen.done("the cluster has seen that it is down", time.monotonic() - start_time)
+            state, _ = observer.wait(
+                lambda state: state.complete(without_host=victim),
                 "every lost task is replaced",
                 REPLACED_SECONDS_MAX,
             )
-            seconds = time.monotonic() - began
+            seconds = time.monotonic() - start_time
             self._screen.done("every lost task runs again elsewhere and answers", seconds)
             if seconds > 8:
-                self._fall_short(f"the replacement took {seconds:.1f} s; 8 s are promised")
+                self._record_failure(f"the replacement took {seconds:.1f} s; 8 s are promised")
             time.sleep(STEADY_SECONDS)
         finally:
             result = self._end_load(load)
-        self._show_tasks(sight)
+        self._show_tasks(state)
         self._show_load(result)
         lab.start(victim)
-        _, seconds = observer.wait(lambda sight: sight.hosts.get(victim, False), f"{victim} is back", READY_SECONDS_MAX)
+        _, seconds = observer.wait(lambda state: state.hosts.get(victim, False), f"{victim} is back", READY_SECONDS_MAX)
         self._screen.done(f"{victim} has power again and came back by itself", seconds)
 
     def _drain(self, lab: Lab, observer: Observer, host: str, vip: str, via: str) -> None:
@@ -164,7 +164,7 @@ class Story:
             time.sleep(STEADY_SECONDS)
             self._fairway(lab, via, ["node", "drain", host])
             observer.wait(
-                lambda sight: sight.complete(without_host=host) and not sight.on_host(host),
+                lambda state: state.complete(without_host=host) and not state.on_host(host),
                 f"{host} has no task left",
                 READY_SECONDS_MAX,
             )
@@ -173,7 +173,7 @@ class Story:
             result = self._end_load(load)
         self._show_load(result)
         if result["failed"]:
-            self._fall_short(f"{result['failed']} requests failed during the drain; none should")
+            self._record_failure(f"{result['failed']} requests failed during the drain; none should")
         else:
             self._screen.done(f"{host} is empty, and no request failed")
         self._fairway(lab, via, ["node", "activate", host])
@@ -241,6 +241,6 @@ class Story:
         for reason, count in sorted(result["reasons"].items(), key=lambda item: -item[1])[:4]:
             self._screen.note(f"{count} x {reason}")
 
-    def _fall_short(self, text: str) -> None:
+    def _record_failure(self, text: str) -> None:
         self.shortcomings.append(text)
         self._screen.bad(text)

@@ -1,6 +1,6 @@
 """Implements the shop's two services: `web` calls `api`, which counts visits in Redis.
 
-Standard library only. `python3 web_server.py web|api`; other services are found by name alone.
+Run it as `python3 web_server.py web|api`. It uses only the standard library, and finds other services by name.
 """
 
 import contextlib
@@ -31,27 +31,27 @@ def own_address() -> str:
 
 def count_visit() -> int:
     """Increments the counter in Redis, speaking its protocol (RESP) directly."""
-    with socket.create_connection(("redis", 6379), CALL_TIMEOUT_SECONDS) as link:
-        link.sendall(b"*2\r\n$4\r\nINCR\r\n$6\r\nvisits\r\n")
-        answer = link.makefile("rb").readline()
-    if not answer.startswith(b":"):
-        raise OSError(f"redis answered {answer!r}")
-    return int(answer[1:])
+    with socket.create_connection(("redis", 6379), CALL_TIMEOUT_SECONDS) as connection:
+        connection.sendall(b"*2\r\n$4\r\nINCR\r\n$6\r\nvisits\r\n")
+        response = connection.makefile("rb").readline()
+    if not response.startswith(b":"):
+        raise OSError(f"redis answered {response!r}")
+    return int(response[1:])
 
 
 def ask_api() -> dict[str, Any]:
     """Sends one request to `api` over a new connection."""
-    link = http.client.HTTPConnection("api", PORT, timeout=CALL_TIMEOUT_SECONDS)
+    connection = http.client.HTTPConnection("api", PORT, timeout=CALL_TIMEOUT_SECONDS)
     try:
-        link.request("GET", "/")
-        answer = link.getresponse()
-        body = answer.read()
-        if answer.status != 200:
-            raise OSError(f"api answered {answer.status}: {body.decode(errors='replace').strip()}")
+        connection.request("GET", "/")
+        response = connection.getresponse()
+        body = response.read()
+        if response.status != 200:
+            raise OSError(f"api answered {response.status}: {body.decode(errors='replace').strip()}")
         value: dict[str, Any] = json.loads(body)
         return value
     finally:
-        link.close()
+        connection.close()
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -93,13 +93,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Server(http.server.ThreadingHTTPServer):
-    """Finishes the requests that have begun before it ends."""
+    """Serves HTTP, and finishes the requests in progress before it exits."""
 
     daemon_threads = False
     request_queue_size = 128
 
     def server_bind(self) -> None:
-        # Not HTTPServer's: that asks the DNS for the host's own name, which may take seconds.
+        # Skip HTTPServer.server_bind, which looks up the host's own name in the DNS and may take seconds.
         socketserver.TCPServer.server_bind(self)
 
     def process_request(self, request: Any, client_address: Any) -> None:
@@ -113,10 +113,10 @@ class Server(http.server.ThreadingHTTPServer):
             super().process_request(request, client_address)
 
 
-def needs_no_waiting(link: socket.socket) -> bool:
+def needs_no_waiting(connection: socket.socket) -> bool:
     """Returns whether a complete /healthz request with `Connection: close` has arrived."""
     try:
-        head = link.recv(HEAD_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        head = connection.recv(HEAD_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except OSError:
         return False
     return head.startswith(b"GET /healthz ") and b"\r\nConnection: close\r\n" in head and head.endswith(b"\r\n\r\n")
@@ -132,7 +132,7 @@ def main() -> None:
         stopping.set()
         threading.Thread(target=server.shutdown).start()
 
-    # The first process of a container gets only the signals that it has asked for.
+    # PID 1 of a container receives only the signals for which it has a handler.
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGINT, stop)
     print(f"{sys.argv[1]} serves on port {PORT} as {os.uname().nodename}", flush=True)
