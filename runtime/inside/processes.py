@@ -13,7 +13,7 @@ import trio
 from proto.hands_pb2 import ListProcessesReply, TaskProcess
 from runtime.cgroups import process_ids, stat_fields
 from runtime.errors import NotFound
-from runtime.in_root import open_in_root
+from runtime.images.accounts import read_plain_file
 from runtime.oci.id_map import IdMap
 from runtime.runtime import Runtime
 
@@ -21,7 +21,6 @@ PROC = Path("/proc")
 PROCESSES_MAX = 1_000
 SAMPLE_MS = 300
 COMMAND_BYTES_MAX = 4096
-PASSWD_BYTES_MAX = 256 * 1024
 # Fields of /proc/PID/stat after the name.
 _STATE = 0
 _PPID = 1
@@ -144,10 +143,7 @@ def _user_names(init_pid: int) -> dict[int, str]:
     except OSError:
         return {}
     try:
-        with os.fdopen(open_in_root(root, "/etc/passwd", os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-            rows = [line.split(":") for line in file.read(PASSWD_BYTES_MAX).decode(errors="replace").splitlines()]
-    except OSError:
-        return {}
+        rows = [line.split(":") for line in read_plain_file(root, "/etc/passwd").splitlines()]
     finally:
         os.close(root)
     return {int(row[2]): row[0] for row in reversed(rows) if len(row) > 2 and row[2].isdecimal()}
