@@ -107,7 +107,7 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     except FileNotFoundError:
         raise LabError(f"there is no lab {name!r}; `fairway lab ls` lists them, `fairway lab up` makes one") from None
     except ValueError as error:
-        raise LabError(f"{file} cannot be read ({error}); remove the lab: fairway lab down {name}") from None
+        raise LabError(f"{file} cannot be read ({error}); a reboot ends the lab and removes the file") from None
     record = LabRecord(**value)
     record.switch = _mark(value["switch"])
     record.page = _mark(value.get("page"))
