@@ -1,7 +1,7 @@
 """Receives the leader's assignments, runs a `TaskRunner` for each task, and reports their status.
 
-Once it has seen a leader's complete state, it also stops and removes containers and task networks that belong to no
-task of the cluster.
+The *view* (`HostView`) is this host's copy of the cluster state that concerns it. Once the agent has seen a leader's
+complete state, it also stops and removes *orphans*: containers and task networks that belong to no task of the cluster.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ RETRY_S = 1.0
 EXIT_POLL_S_MAX = 5.0
 GONE_REMEMBERED_MAX = 1_000  # tasks; more than can end while one container listing is in flight
 ORPHAN_WAIT_S_MAX = 2.0
-OLDER_REFUSED_S = 20.0  # a leader without a quorum steps down far sooner
+OLDER_REFUSED_S = 20.0  # how long older revisions are refused; a leader without a quorum steps down far sooner
 ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
 
 
@@ -94,8 +94,8 @@ class Agent:
         self._floating = floating
         self._reports = reports
         self._clock = ClockWatch(reports)
-        self._saved = saved
-        self._notes = notes
+        self._saved_view = saved
+        self._task_state = notes
         self._address = address
         self._now_unix_ms = now_unix_ms
         self._withdraw_wait_ms_max = withdraw_wait_ms_max
@@ -103,14 +103,14 @@ class Agent:
         self._boot = boot
         self._restarts = Restarts(view, contact, now_unix_ms) if contact is not None else None
         self._host: TaskHost | None = None
-        self._followers: Sequence[Callable[[], None]] = ()
+        self._view_listeners: Sequence[Callable[[], None]] = ()
         self._runners: dict[str, TaskRunner] = {}
         self._logs = LogAgent(runtime, view, self._runners.__contains__)
         self._layers = LayerRemover(runtime, view)
         self._loads = loads
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
-        self._gone: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids, which are never used again
+        self._removed_task_ids: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids of removed tasks; never reused
         self._trusts_saved_view = False
         self._state_received_s = trio.current_time()  # when a leader last sent state
         self._withdrawals = Withdrawals()
@@ -118,9 +118,9 @@ class Agent:
         self._unsaved = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._leaving = False
-        self._shuts_down = False
+        self._shutting_down = False
 
-    # ---- what the leader's session calls ------------------------------------------------------------
+    # ---- called by the leader session ----------------------------------------------------------------
 
     def first_report(self) -> HostReport:
         report = self._reports.first(self._address())
@@ -137,21 +137,24 @@ class Agent:
         await self._reports.wait()
 
     async def instructed(self, instruction: HostInstruction) -> None:
+        """Applies a message from the leader: new state, and how far hosts have withdrawn endpoints."""
         if instruction.HasField("state"):
             self._refuse_older(instruction.state)
             kinds = self.view.apply(instruction.state)
-            self._saved.note(instruction.state)
+            self._saved_view.note(instruction.state)
             if not instruction.state.unconfirmed:
                 self._reports.confirm(instruction.state.revision)
             self._view_changed(ALL_KINDS | kinds if instruction.state.complete else kinds)
             self._unsaved.set()
         if (withdrawals := Withdrawals.told_by(instruction)) != self._withdrawals:
             self._withdrawals = withdrawals
-            self._note_withdrawals()
+            self._notify_withdrawals()
 
     def _refuse_older(self, state: HostState) -> None:
-        """Raises ConnectionAbortedError for the state of a deposed leader that has not noticed yet. That cannot last
-        long, so after `OLDER_REFUSED_S` an older revision is accepted."""
+        """Rejects the state of a deposed leader that has not noticed yet, by raising ConnectionAbortedError.
+
+        A leader cannot stay unaware for long, so after `OLDER_REFUSED_S` an older revision is accepted.
+        """
         now_s = trio.current_time()
         if state.complete and state.revision < self.view.revision and now_s < self._state_received_s + OLDER_REFUSED_S:
             raise ConnectionAbortedError(
@@ -160,6 +163,7 @@ class Agent:
         self._state_received_s = now_s
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
+        """Records that the leader received the report sent at `sent_s`, and compares both clocks."""
         self._floating.acknowledged(sent_s)
         if self._contact is not None:
             self._contact.acknowledged(sent_s)
@@ -168,7 +172,7 @@ class Agent:
     def removed(self) -> None:
         self.removed_from_cluster.set()
 
-    # ---- what task runners ask -----------------------------------------------------------------------
+    # ---- called by task runners ----------------------------------------------------------------------
 
     def withdrawn(self, task_id: str) -> bool:
         """Returns whether the balancers of all live hosts have stopped sending new connections to the task."""
@@ -182,7 +186,7 @@ class Agent:
         """Returns an event that is set when the result of `withdrawn` may have changed."""
         return self._withdrawals_changed.next
 
-    def _note_withdrawals(self) -> None:
+    def _notify_withdrawals(self) -> None:
         self._withdrawals_changed.set()
 
     # ---- for the endpoint monitor, without a leader ---------------------------------------------------
@@ -193,16 +197,16 @@ class Agent:
             return None
         ready = (task for task in self.view.tasks if is_ready_for_clients(task.status, task.spec))
         unclaimed = (task for task in ready if task.meta.id not in self._runners)
-        found = filter(None, (self._containers.get(task.meta.id) for task in unclaimed))
-        running = [container.id for container in found if container.state == "running"]
+        containers = filter(None, (self._containers.get(task.meta.id) for task in unclaimed))
+        running = [container.id for container in containers if container.state == "running"]
         return running + [task_id for task_id, runner in self._runners.items() if runner.serves]
 
     def endpoints_corrected(self) -> None:
         self._network.changed()
-        for follower in self._followers:
+        for follower in self._view_listeners:
             follower()
 
-    # ---- what operators ask --------------------------------------------------------------------------
+    # ---- operator requests ---------------------------------------------------------------------------
 
     async def stop_task(self, task_id: str, grace_ms: int) -> objects.TaskStatus:
         """Drains a task, stops it as if it had exited by itself, and returns its final status. A `grace_ms` of 0
@@ -213,7 +217,7 @@ class Agent:
         await runner.over.wait()
         return runner.status
 
-    # ---- what garbage collector and status ask -------------------------------------------------------
+    # ---- queries from the garbage collector and the status API ---------------------------------------
 
     def running(self) -> list[TaskRunner]:
         """Returns the runners of the running tasks."""
@@ -267,8 +271,8 @@ class Agent:
     async def run(self, host: TaskHost, followers: Sequence[Callable[[], None]] = ()) -> None:
         """Runs until cancelled. `host` manages the containers; `followers` are called whenever the view changes."""
         self._host = host
-        self._followers = followers
-        saved = await trio.to_thread.run_sync(self._saved.load)
+        self._view_listeners = followers
+        saved = await trio.to_thread.run_sync(self._saved_view.load)
         if not self.view.complete:
             self.view.restore(*saved)
         async with trio.open_nursery() as nursery:
@@ -292,7 +296,7 @@ class Agent:
     async def stop_all(self) -> None:
         """Stops and removes every task: this host is not part of the cluster any more."""
         self._leaving = True  # the view is stale: the next reconcile would start all tasks again
-        self._note_withdrawals()
+        self._notify_withdrawals()
         runners = list(self._runners.values())
         for runner in runners:
             runner.update(None)
@@ -303,7 +307,7 @@ class Agent:
 
     async def stop_for_shutdown(self, began_s: float) -> None:
         """Stops the running containers in order, and starts no others. `began_s` is when the shutdown began."""
-        self._shuts_down = True
+        self._shutting_down = True
         if self._boot is not None:
             self._boot.shuts_down = True
         runners = dict(self._runners)
@@ -312,7 +316,7 @@ class Agent:
 
     def _view_changed(self, kinds: Collection[str]) -> None:
         self._network.changed()  # even if the network is unchanged: it must report the new revision
-        for follower in self._followers:
+        for follower in self._view_listeners:
             follower()
         if "image" in kinds:
             self._images.changed()
@@ -328,16 +332,16 @@ class Agent:
             self._layers.changed()
         if "frontend" in kinds:
             self._loads.changed()
-        self._note_withdrawals()
+        self._notify_withdrawals()
         self._reconcile()
 
     def _reconcile(self) -> None:
         """Ensures a runner for every task of the view and every orphaned container. Never blocks."""
-        if not self._containers_known or self._nursery is None or self._leaving or self._shuts_down:
+        if not self._containers_known or self._nursery is None or self._leaving or self._shutting_down:
             return
         if not self.view.complete and not self._trusts_saved_view:
             return
-        # A copy of a host may have restarted kept tasks before the leader refused it. The original runs them.
+        # A clone of a host may have restarted tasks before the leader refused it. The original host runs them.
         is_copy = not self.view.complete and self._contact is not None and self._contact.is_copy()
         wanted = {} if is_copy else {task.meta.id: task for task in self.view.tasks}
         for task_id, task in wanted.items():
@@ -354,7 +358,7 @@ class Agent:
         if self.view.complete:
             for container_id in self._containers.keys() - self._runners.keys():
                 if log_ids.task_of(container_id) in self._runners:
-                    continue  # an init task's
+                    continue  # the container of one of that task's init tasks
                 logger.warning("removing container %s: the cluster knows no such task", container_id)
                 self._start_runner(_orphan_task(container_id))
 
@@ -370,9 +374,9 @@ class Agent:
             self._restarts,
             self._boot if self._boot is not None and container is not None and self._boot.covers(task) else None,
         )
-        if (end := self._notes.end(task.meta.id)) is not None:
+        if (end := self._task_state.end(task.meta.id)) is not None:
             runner.status.CopyFrom(end)
-        elif container is not None and container.state == "stopped" and self._notes.unstarted(task.meta.id):
+        elif container is not None and container.state == "stopped" and self._task_state.unstarted(task.meta.id):
             container = dataclasses.replace(container, state="created")
         runner.observe(container)
         self._runners[task.meta.id] = runner
@@ -383,13 +387,12 @@ class Agent:
         self._nursery.start_soon(self._run_task, runner)
 
     async def _run_task(self, runner: TaskRunner) -> None:
-        if (
-            runner.runs and not runner.task.service_id
-        ):  # no other host knows an orphan, but this one may still send to it
+        # No other host knows an orphan, but this one may still send traffic to it.
+        if runner.runs and not runner.task.service_id:
             with trio.move_on_after(ORPHAN_WAIT_S_MAX):
                 await self._network.wait_applied()
         await runner.run()
-        self._gone.append(runner.task.meta.id)
+        self._removed_task_ids.append(runner.task.meta.id)
         self._containers.pop(runner.task.meta.id, None)
         if runner.task.meta.id not in {task.meta.id for task in self.view.tasks}:
             self._runners.pop(runner.task.meta.id, None)
@@ -399,7 +402,7 @@ class Agent:
 
     def _on_task_report(self, runner: TaskRunner) -> None:
         if runner.status.state in ENDED and not runner.gone and runner.task.desired == objects.DESIRED_STATE_RUNNING:
-            self._notes.note_end(runner.task.meta.id, runner.status)
+            self._task_state.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
         if is_kept(runner.task.spec) or may_be_pinned(runner.task.spec):
@@ -410,7 +413,7 @@ class Agent:
             if event.kind is EventKind.RESYNC:
                 await self._list()
             elif event.kind is EventKind.EXIT:
-                await self._note_exit(event.container_id)
+                await self._handle_exit(event.container_id)
 
     async def _list_regularly(self) -> None:
         while True:
@@ -425,20 +428,20 @@ class Agent:
             logger.warning("containers cannot be listed: %s", error)
             return
         # A container that was removed while the listing was in flight is not an orphan.
-        found = {
+        containers = {
             container.id: container
             for container in listed
-            if log_ids.task_of(container.id) not in self._gone and LABEL_DEBUG not in container.labels
+            if log_ids.task_of(container.id) not in self._removed_task_ids and LABEL_DEBUG not in container.labels
         }
-        self._containers = found
+        self._containers = containers
         self._containers_known = True
         for task_id, runner in self._runners.items():
-            runner.observe_listed(found.get(task_id))
+            runner.observe_listed(containers.get(task_id))
         self._reconcile()
 
-    async def _note_exit(self, container_id: str) -> None:
+    async def _handle_exit(self, container_id: str) -> None:
         runner = self._runners.get(container_id)
-        if runner is None or self._notes.unstarted(container_id):  # a half-created one was removed for a retry
+        if runner is None or self._task_state.unstarted(container_id):  # a half-created one was removed for a retry
             return
         try:
             with trio.move_on_after(EXIT_POLL_S_MAX):
@@ -453,8 +456,8 @@ class Agent:
             await self._unsaved.wait()
             self._unsaved = trio.Event()
             try:
-                await self._saved.save(self.view)
-                self._notes.keep_ends(self._runners.keys() | {task.meta.id for task in self.view.tasks})
+                await self._saved_view.save(self.view)
+                self._task_state.keep_ends(self._runners.keys() | {task.meta.id for task in self.view.tasks})
             except OSError as error:
                 logger.warning("the state of this host cannot be saved: %s", error)
                 await trio.sleep(SAVE_RETRY_S)

@@ -21,8 +21,8 @@ from proto.process import ticker
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 2.0  # while there is a shortage or failure
-POLL_INTERVAL_S_MAX = 15.0  # a disk that takes longer does not work
-WRITTEN_EVERY_S = 30.0
+POLL_INTERVAL_S_MAX = 15.0  # timeout of the disk checks; a disk that takes longer is reported as failed
+WRITTEN_EVERY_S = 30.0  # between test writes to each folder
 SOURCE = "host"
 CLOCK_SOURCE = "clock"
 
@@ -40,7 +40,7 @@ class ConditionAgent:
         self._system = system
         self._containerd_error = containerd_error
         self._reports = reports
-        self._answered_s: float | None = None  # when containerd was last all right
+        self._answered_s: float | None = None  # when containerd last answered without an error
         self._written_s = float("-inf")
         self._errors: dict[Path, str] = {}
         self._check_done = threading.Event()
@@ -62,18 +62,18 @@ class ConditionAgent:
         error = self._containerd_error()
         if self._answered_s is None or self._clean or not error:  # after a long sleep, the failure may be recent
             self._answered_s = now_s
-        write = now_s - self._written_s >= WRITTEN_EVERY_S
-        systems: list[FileSystem] | None = None
+        test_write = now_s - self._written_s >= WRITTEN_EVERY_S
+        file_systems: list[FileSystem] | None = None
         with trio.move_on_after(POLL_INTERVAL_S_MAX):
             self._check_done.clear()
-            systems = await trio.to_thread.run_sync(self._file_systems, write, abandon_on_cancel=True)
-        if systems is None:
-            systems = [FileSystem("a folder of fairwayd", error="it does not answer")]
-        elif write:
+            file_systems = await trio.to_thread.run_sync(self._file_systems, test_write, abandon_on_cancel=True)
+        if file_systems is None:
+            file_systems = [FileSystem("a folder of fairwayd", error="it does not answer")]
+        elif test_write:
             self._written_s = now_s
         readings = replace(
             self._system.pressure(),
-            file_systems=systems,
+            file_systems=file_systems,
             containerd_error=error,
             containerd_silent_s=now_s - self._answered_s,
         )
@@ -81,27 +81,28 @@ class ConditionAgent:
         for condition in conditions:
             if condition not in self._reported:
                 logger.warning("%s: %s", condition.kind, condition.message)
-        self._reported, self._clean = conditions, is_clean(readings)
+        self._reported = conditions
+        self._clean = is_clean(readings)
         self._reports.conditions(SOURCE, conditions)
 
-    def _file_systems(self, write: bool) -> list[FileSystem]:
+    def _file_systems(self, test_write: bool) -> list[FileSystem]:
         try:
-            return [self._file_system(folder, where, write) for folder, where in self._folders if folder.is_dir()]
+            return [self._file_system(folder, label, test_write) for folder, label in self._folders if folder.is_dir()]
         finally:
             self._check_done.set()
 
-    def _file_system(self, folder: Path, where: str, write: bool) -> FileSystem:
-        where = f"{where} ({folder})"
+    def _file_system(self, folder: Path, label: str, test_write: bool) -> FileSystem:
+        label = f"{label} ({folder})"
         try:
             status = self._system.statvfs(folder)
         except OSError as error:
-            return FileSystem(where, error=error.strerror or str(error))
+            return FileSystem(label, error=error.strerror or str(error))
         read_only = bool(status.f_flag & os.ST_RDONLY)
-        if write and not read_only:
+        if test_write and not read_only:
             self._errors[folder] = self._system.write_error(folder)
         free = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
         inodes = status.f_favail / status.f_files if status.f_files else 1.0
-        return FileSystem(where, free, inodes, read_only, self._errors.get(folder, ""))
+        return FileSystem(label, free, inodes, read_only, self._errors.get(folder, ""))
 
 
 class ClockWatch:

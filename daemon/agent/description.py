@@ -1,5 +1,8 @@
-"""Reports this host's description: at once when containerd exits, hangs or recovers, and soon after a host program
-starts listening on a port or the host's addresses change."""
+"""Reports this host's description to the leader.
+
+A report is sent at once when containerd exits, hangs or recovers, and soon after a host program starts listening on a
+port or the host's addresses change.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,9 @@ from proto.process import ticker
 from runtime.runtime import Runtime
 
 INTERVAL_S = 30.0
-LACKING_INTERVAL_S = 1.0
+LACKING_INTERVAL_S = 1.0  # between polls while a required feature is missing
 LISTENERS_PAUSE_S = 3.0  # between polls triggered by listeners: some programs open ports constantly
-FIRST_ANSWER_S_MAX = 3.0  # for containerd, before the host is described without it
+FIRST_ANSWER_S_MAX = 3.0  # wait for containerd, before the host is described without it
 
 
 class DescriptionAgent:
@@ -72,8 +75,10 @@ class DescriptionAgent:
         lacks = self._system.containers_lack()
         desired = self._network.desired
         self._known_listeners = self._network.listeners
-        seen = self._known_listeners or self._listeners.scan()  # a script may deploy before the network's first poll
-        listeners = self._listeners.describe(seen, [desired.local.tunnel_address] if desired is not None else ())
+        open_ports = (
+            self._known_listeners or self._listeners.scan()
+        )  # a script may deploy before the network's first poll
+        listeners = self._listeners.describe(open_ports, [desired.local.tunnel_address] if desired is not None else ())
         description = self._system.describe()
         description.containerd_version = self._runtime.version
         description.missing_features.extend(missing)

@@ -1,4 +1,4 @@
-"""Reports this host's CDI devices and any problems with their specifications."""
+"""Reports this host's Container Device Interface (CDI) devices and any problems with their specifications."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from runtime.cdi.folders import CdiFolders, missing_device_file
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 2.0  # a few stat(2) calls; devices come and go with their drivers and plugs
+POLL_INTERVAL_S = 2.0  # a poll is a few stat(2) calls; devices come and go with drivers and hot-plugging
 CONDITION = "device specification"
 PROBLEM_CHARACTERS_MAX = 240
 
@@ -28,13 +28,13 @@ class DeviceAgent:
         self._shared = frozenset(shared)
         self._reports = reports
         self._logged_problems: list[str] = []
-        self._has_any = False  # specifications, valid or not
+        self._has_specs = False  # whether the host has any device specification, valid or not
 
     async def run(self) -> None:
         """Polls until cancelled."""
         while True:
             await self.poll()
-            await ticker.sleep(POLL_INTERVAL_S if self._has_any else ticker.IDLE_INTERVAL_S)
+            await ticker.sleep(POLL_INTERVAL_S if self._has_specs else ticker.IDLE_INTERVAL_S)
 
     async def poll(self) -> None:
         """Polls once, leaving out devices whose device files are missing. On failure, the last report stands."""
@@ -43,7 +43,7 @@ class DeviceAgent:
         except Exception:  # whatever is in a file must not end the daemon
             logger.exception("the host's devices cannot be looked at")
             return
-        self._has_any = bool(devices or problems)
+        self._has_specs = bool(devices or problems)
         if problems != self._logged_problems:
             self._logged_problems = problems
             for problem in problems:
@@ -54,15 +54,15 @@ class DeviceAgent:
     def _poll(self) -> tuple[list[objects.HostDevice], list[str]]:
         registry = self._folders.look()
         problems = list(registry.problems)
-        there = []
+        present_devices = []
         for device in registry.devices.values():
             missing = missing_device_file(device)
             if missing is None:
-                there.append(device)
+                present_devices.append(device)
             else:
                 problems.append(f"{device.full_name} is not there: the host has no device file {missing.host_path}")
-        devices, misread = host_devices(there, self._shared)
-        return devices, problems + misread
+        devices, device_problems = host_devices(present_devices, self._shared)
+        return devices, problems + device_problems
 
 
 def conditions(problems: Sequence[str]) -> list[objects.NodeCondition]:

@@ -1,8 +1,8 @@
 """Removes the logs of tasks that the cluster does not remember any more.
 
-The leader names the tasks of this host whose logs are to be kept: those that run, and the last few that have ended of
-each slot. As long as no leader has named them, nothing is removed. A log whose receiver still lacks lines stays for
-a while longer.
+The leader names the tasks of this host whose logs are to be kept: those that run, and the last few ended tasks of
+each slot. Until a leader has named them, nothing is removed. A log that is still being sent to a log receiver stays
+for a while longer.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from runtime.runtime import Runtime
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 60.0
-PAUSE_S = 1.0  # tasks are forgotten many at a time
+PAUSE_S = 1.0  # between passes, since tasks are forgotten in batches
 UNSENT_KEPT_S_MAX = 86_400.0
-UNSENT_LOGS_MAX = 200  # beyond that, those go that have waited longest
+UNSENT_LOGS_MAX = 200  # beyond this many unsent logs, the oldest are removed
 
 
 class LogAgent:
@@ -57,7 +57,8 @@ class LogAgent:
         now_s = trio.current_time()
         unsent = {}
         for task_id in await self._runtime.logged_ids():
-            # Whatever else is in that folder is not ours. Looked up now: tasks may come while the folder is read.
+            # Other entries in the folder are not ours. The view is checked only now, because tasks may be added while
+            # the folder is read.
             if is_id(task_id) and not self._view.keeps_log(task_id) and not self._in_use(task_id):
                 since_s = self._unsent_since_s.get(task_id, now_s)
                 if self._runtime.is_sending_log(task_id) and now_s - since_s < UNSENT_KEPT_S_MAX:

@@ -30,10 +30,10 @@ def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
 
 def sources(nodes: Iterable[objects.Node], own_id: str) -> list[objects.Node]:
     """Returns the hosts that serve project files to this one, and this host itself."""
-    known = list(nodes)
-    if any(is_voter(node) for node in known if node.meta.id == own_id):
-        return known
-    return [node for node in known if is_voter(node) or node.meta.id == own_id]
+    all_nodes = list(nodes)
+    if any(is_voter(node) for node in all_nodes if node.meta.id == own_id):
+        return all_nodes
+    return [node for node in all_nodes if is_voter(node) or node.meta.id == own_id]
 
 
 def kept_by_others(image: objects.Image, nodes: Iterable[objects.Node], own_id: str) -> bool:

@@ -37,17 +37,17 @@ class ProjectFilesAgent:
     async def prepare(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, Path]:
         """Prepares all project files that the task mounts, and returns their paths by digest. Raises TaskFailure,
         RuntimeFailure, StorageFailure, OSError."""
-        found: dict[str, Path] = {}
+        paths: dict[str, Path] = {}
         sources = {mount.shipped.digest: mount.shipped.source for mount in task.spec.container.mounts}
         for digest in dict.fromkeys(project_file_digests(task.spec.container)):
             owner = await self._owner(task)
-            found[digest] = self._files.path(digest, owner)
-            if found[digest].is_dir():
+            paths[digest] = self._files.path(digest, owner)
+            if paths[digest].is_dir():
                 continue
             image = await self._images.ensure_fetched(digest, sources[digest], progress)
             async with self._unpacking:
                 await self._unpack(digest, owner, image.meta.created_unix_ms)
-        return found
+        return paths
 
     async def _owner(self, task: objects.Task) -> Owner:
         user = await self._runtime.user_of(task.image_digest, task.spec.container)
@@ -65,14 +65,14 @@ class ProjectFilesAgent:
 
     async def changed(self, task: objects.Task, keeps_files: bool) -> str:
         """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
-        parts = []
+        changes = []
         for mounted, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
             if mounted.file and keeps_files:
                 continue
             try:
                 files = self._files.path(mounted.digest, await self._owner(task))
                 names = await trio.to_thread.run_sync(changed_names, files, copy)
-            except Exception as error:  # it may have ended before they were there
+            except Exception as error:  # the task may have ended before its files were unpacked
                 logger.debug(
                     "task %s: what it has changed of %s is not known: %s", task.meta.name, mounted.source, error
                 )
@@ -80,8 +80,8 @@ class ProjectFilesAgent:
             if names:
                 more = f" and {len(names) - CHANGED_SHOWN_MAX} more" if len(names) > CHANGED_SHOWN_MAX else ""
                 detail = "" if mounted.file else f" ({', '.join(names[:CHANGED_SHOWN_MAX])}{more})"
-                parts.append(f"{mounted.source}{detail}")
-        return f"its changes to {' and '.join(parts)} are not kept" if parts else ""
+                changes.append(f"{mounted.source}{detail}")
+        return f"its changes to {' and '.join(changes)} are not kept" if changes else ""
 
     async def clean_up(self, ended: objects.Task) -> None:
         """Removes files that no task here mounts any more, once a leader has sent the list of tasks."""

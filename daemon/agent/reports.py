@@ -17,7 +17,7 @@ from proto.metrics_pb2 import MetricsPort
 from proto.rules.levels import FEATURE_LEVEL
 from proto.storage_pb2 import DiskAge, HostStorage, TrashReport, VolumeFind, VolumeReport
 
-FAULTS_MAX = 1_000  # of one planner in a report
+FAULTS_MAX = 1_000  # per planner in one report
 
 
 class Reports:
@@ -30,9 +30,9 @@ class Reports:
         self.network_revision = 0
         self.proxy_revision: int | None = None  # None: there is no proxy
         self._kernel_revision = 0
-        self._asked_revision = self._confirmed_revision = 0
+        self._requested_revision = self._confirmed_revision = 0
         self._tasks: dict[str, TaskReport] = {}
-        self._unsent: set[str] = set()
+        self._tasks_unsent: set[str] = set()
         self._images: list[str] = []
         self._images_unsent = False
         self._description: objects.NodeDescription | None = None
@@ -45,7 +45,7 @@ class Reports:
         self._encryption_unsent = False
         self._life = objects.DaemonLife()
         self._life_unsent = False
-        self._lacking = ""  # besides what the description says
+        self._missing_feature = ""  # a missing feature, in addition to those in the description
         self._loads: list[TaskLoad] = []
         self._volumes_discarded: list[str] = []
         self._volumes_unsent = False
@@ -58,30 +58,30 @@ class Reports:
         self._finds_unsent: set[str] = set()
         self._symptoms: Symptoms | None = None  # None: not checked yet
         self._symptoms_unsent = False
-        self._written: WrittenBytes | None = None  # it is not measured yet
+        self._written: WrittenBytes | None = None  # None: not measured yet
         self._written_unsent = False
         self._faults: dict[str, dict[str, str]] = {}
         self._faults_unsent = False
-        self._trash: TrashReport | None = None  # unsent
+        self._trash: TrashReport | None = None  # what has not been sent yet
         self._disk_age: DiskAge | None = None
         self._disk_age_unsent = False
         self._has_unsent = trio.Event()
 
     def task(self, task_id: str, status: objects.TaskStatus, gone: bool, now_unix_ms: int) -> None:
-        """Notes a task's status; `gone`: nothing of it is left here."""
+        """Records a task's status. `gone` means that nothing of the task is left on this host."""
         report = TaskReport(task_id=task_id, status=status, gone=gone)
         report.status.reported_unix_ms = now_unix_ms
         self._tasks[task_id] = report
-        self._unsent.add(task_id)
+        self._tasks_unsent.add(task_id)
         self._has_unsent.set()
 
     def forget_task(self, task_id: str) -> None:
         """Drops the status of a task that the cluster no longer knows."""
         self._tasks.pop(task_id, None)
-        self._unsent.discard(task_id)
+        self._tasks_unsent.discard(task_id)
 
     def images(self, digests: list[str], *, again: bool = False) -> None:
-        """Notes which images are held."""
+        """Records the digests of the local images. `again` reports them even if they have not changed."""
         if again or digests != self._images:
             self._images = digests
             self._images_unsent = True
@@ -96,9 +96,9 @@ class Reports:
 
     def volume(self, report: VolumeReport) -> None:
         """Notes the full status of one of this host's volumes or copies."""
-        known = self._claims.setdefault(report.volume_id, VolumeReport())
-        if report != known:
-            known.CopyFrom(report)
+        stored = self._claims.setdefault(report.volume_id, VolumeReport())
+        if report != stored:
+            stored.CopyFrom(report)
             self._claims_unsent.add(report.volume_id)
             self._has_unsent.set()
 
@@ -157,7 +157,7 @@ class Reports:
             self.description(deepcopy(self._description))
 
     def life(self, life: objects.DaemonLife) -> None:
-        """Notes how the daemon started, or that it stops."""
+        """Records how the daemon started, or that it is stopping."""
         if life != self._life:
             self._life.CopyFrom(life)
             self._life_unsent = True
@@ -186,18 +186,19 @@ class Reports:
     def faults(self, planner: str, errors: Mapping[str, str]) -> None:
         """Notes all objects that a planner cannot handle, by id. Call it before you report the revision."""
         if errors != self._faults.get(planner, {}):
-            self._faults[planner], self._faults_unsent = dict(errors), True
+            self._faults[planner] = dict(errors)
+            self._faults_unsent = True
             self._has_unsent.set()
 
     def written(self, written: WrittenBytes) -> None:
-        """Notes what tenants keep here outside sized volumes."""
+        """Records the bytes that each tenant stores here outside sized volumes."""
         if written != self._written:
             self._written = written
             self._written_unsent = True
             self._has_unsent.set()
 
     def loads(self, loads: list[TaskLoad]) -> None:
-        """Notes how busy tasks are; goes with the next report, which is never later than a heartbeat."""
+        """Records the tasks' load. It is sent with the next report, which is at most a heartbeat away."""
         self._loads = loads
 
     def repeat_conditions(self) -> None:
@@ -211,8 +212,8 @@ class Reports:
             self._encryption = report
             self._encryption_unsent = True
             self._has_unsent.set()
-        if missing != self._lacking:
-            self._lacking = missing
+        if missing != self._missing_feature:
+            self._missing_feature = missing
             self._description_unsent = True
             self._has_unsent.set()
 
@@ -226,15 +227,15 @@ class Reports:
         self.proxy_revision = revision
         revision = self._kernel_revision if revision is None else min(revision, self._kernel_revision)
         self.network_revision = revision
-        self.confirm(self._asked_revision)
+        self.confirm(self._requested_revision)
 
     def confirm(self, revision: int) -> None:
         """Notes that the leader waits for this revision. Later ones are not reported unless it asks."""
-        self._asked_revision = revision
-        stands = self.network_revision
+        self._requested_revision = revision
+        applied = self.network_revision
         confirmed = self._confirmed_revision
-        if stands < confirmed or confirmed < min(stands, revision):
-            self._confirmed_revision = stands
+        if applied < confirmed or confirmed < min(applied, revision):
+            self._confirmed_revision = applied
             self._has_unsent.set()
 
     async def wait(self) -> None:
@@ -270,15 +271,15 @@ class Reports:
             volumes_unchanged=self._volumes_unchanged or (),
             volumes_unchanged_known=self._volumes_unchanged is not None,
         )
-        self._describe(report)
-        self._sent()
+        self._add_description(report)
+        self._mark_sent()
         return report
 
     def next(self) -> HostReport:
         """Returns the changes since the last report of this session."""
         report = HostReport(
             network_revision=self._confirmed_revision,
-            tasks=[self._tasks[task_id] for task_id in sorted(self._unsent)],
+            tasks=[self._tasks[task_id] for task_id in sorted(self._tasks_unsent)],
             images_changed=self._images_unsent,
             conditions=self._all_conditions() if self._conditions_unsent else (),
             conditions_changed=self._conditions_unsent,
@@ -301,18 +302,18 @@ class Reports:
         if self._encryption_unsent:
             report.encryption.CopyFrom(self._encryption or EncryptionReport())
         if self._description_unsent:
-            self._describe(report)
-        self._sent()
+            self._add_description(report)
+        self._mark_sent()
         return report
 
-    def _describe(self, report: HostReport) -> None:
+    def _add_description(self, report: HostReport) -> None:
         if self._description is not None:
             report.description.CopyFrom(self._description)
             report.description.devices.extend(self._devices)
             if self._storage is not None:
                 report.description.storage.CopyFrom(self._storage)
-            if self._lacking:
-                report.description.missing_features.append(self._lacking)
+            if self._missing_feature:
+                report.description.missing_features.append(self._missing_feature)
 
     def _all_conditions(self) -> list[objects.NodeCondition]:
         return [condition for source in sorted(self._conditions) for condition in self._conditions[source]]
@@ -326,12 +327,12 @@ class Reports:
             ]
         )
 
-    def _sent(self) -> None:
+    def _mark_sent(self) -> None:
         self._trash = None
         self._disk_age_unsent = False
         self._faults_unsent = False
         self._written_unsent = False
-        self._unsent.clear()
+        self._tasks_unsent.clear()
         self._claims_unsent.clear()
         self._finds_unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False

@@ -1,5 +1,8 @@
-"""Provides tasks with secrets and configs: fetches them from a voter at the start, writes them for the container,
-and removes them with it. Secrets stay in this host's memory; only a kept task also has an encrypted copy on disk."""
+"""Provides tasks with their secrets and configs.
+
+They are fetched from a voter when the task starts, written for the container, and removed with it. Secrets stay in this
+host's memory. Only a task with `on_disconnect: keep` also has an encrypted copy on disk.
+"""
 
 from __future__ import annotations
 
@@ -51,20 +54,20 @@ class SecretAgent:
         self._view = view
         self._peers = peers
         self._voters = voters
-        self._own = own
-        self._copies = copies
+        self._read_local = own
+        self._cache = copies
 
     async def prepare(self, task: objects.Task, folder: Path) -> tuple[tuple[BindMount, ...], dict[str, str]]:
         """Writes a task's files, and returns their mounts and the variables that come from secrets. Configs go below
         `folder`. Raises TaskFailure, StorageFailure, OSError."""
-        wanted = task.spec.container.files
-        if not wanted:
+        file_mounts = task.spec.container.files
+        if not file_mounts:
             return (), {}
-        contents = await (self._kept_contents(task) if is_kept(task.spec) else self._contents(task))
+        contents = await (self._cached_contents(task) if is_kept(task.spec) else self._contents(task))
         self._sweep()
         mounts = []
         variables = {}
-        for number, (mount, content) in enumerate(zip(wanted, contents, strict=True)):
+        for number, (mount, content) in enumerate(zip(file_mounts, contents, strict=True)):
             if mount.variable:
                 variables[mount.variable] = _as_variable(mount, content)
                 continue
@@ -80,35 +83,35 @@ class SecretAgent:
     def remove(self, task_id: str) -> None:
         """Removes a task's secrets. Safe to repeat."""
         self._memory.remove(task_id)
-        if self._copies is not None:
-            self._copies.remove(task_id)
+        if self._cache is not None:
+            self._cache.remove(task_id)
 
     def _sweep(self) -> None:
         """Removes secrets that an earlier daemon left behind for tasks that are no longer in the view."""
         if self._view.complete:
-            owners = self._memory.owners().union(self._copies.names() if self._copies is not None else ())
+            owners = self._memory.owners().union(self._cache.names() if self._cache is not None else ())
             for task_id in owners - {task.meta.id for task in self._view.tasks}:
-                if "." not in task_id:  # else a copy that is being written
+                if "." not in task_id:  # a name with a dot is a cache file that is being written
                     self.remove(task_id)
 
-    async def _kept_contents(self, task: objects.Task) -> list[bytes]:
+    async def _cached_contents(self, task: objects.Task) -> list[bytes]:
         """Returns the contents through the cache. A task's files never change, so a cached copy is never stale."""
-        if self._copies is None:
+        if self._cache is None:
             return await self._contents(task)
-        if (saved := await trio.to_thread.run_sync(self._copies.read, task.meta.id)) is not None:
+        if (saved := await trio.to_thread.run_sync(self._cache.read, task.meta.id)) is not None:
             return [file.content for file in ReadTaskFilesReply.FromString(saved).files]
         contents = await self._contents(task)
         copy = ReadTaskFilesReply(files=[FileContent(content=content) for content in contents])
-        await trio.to_thread.run_sync(self._copies.write, task.meta.id, copy.SerializeToString())
+        await trio.to_thread.run_sync(self._cache.write, task.meta.id, copy.SerializeToString())
         return contents
 
     async def _contents(self, task: objects.Task) -> list[bytes]:
         problem = "no voter is known"
         with trio.move_on_after(FETCH_S_MAX):
             while True:
-                for ask in [self._ask_self, *(self._asker(voter) for voter in self._voters())]:
+                for fetch in [self._fetch_local, *(self._fetcher(voter) for voter in self._voters())]:
                     try:
-                        return _in_order(task, await ask(task.meta.id))
+                        return _in_order(task, await fetch(task.meta.id))
                     except Refused as refused:
                         if refused.kind is Kind.NOT_FOUND:
                             raise TaskFailure(refused.message) from refused
@@ -116,13 +119,13 @@ class SecretAgent:
                 await trio.sleep(RETRY_S)
         raise TaskFailure(f"{format_file_mount(task.spec.container.files[0])} is not available: {problem}")
 
-    async def _ask_self(self, task_id: str) -> ReadTaskFilesReply:
-        if self._own is None:
+    async def _fetch_local(self, task_id: str) -> ReadTaskFilesReply:
+        if self._read_local is None:
             raise Refused("", Kind.UNAVAILABLE)
-        return self._own(task_id)
+        return self._read_local(task_id)
 
-    def _asker(self, voter: Leader) -> Callable[[str], Awaitable[ReadTaskFilesReply]]:
-        async def ask(task_id: str) -> ReadTaskFilesReply:
+    def _fetcher(self, voter: Leader) -> Callable[[str], Awaitable[ReadTaskFilesReply]]:
+        async def fetch(task_id: str) -> ReadTaskFilesReply:
             stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
             try:
                 reply: ReadTaskFilesReply = await call(
@@ -133,7 +136,7 @@ class SecretAgent:
                 raise Refused(error.details() or error.code().name, kind) from error
             return reply
 
-        return ask
+        return fetch
 
 
 def _as_variable(mount: objects.FileMount, content: bytes) -> str:
@@ -144,8 +147,8 @@ def _as_variable(mount: objects.FileMount, content: bytes) -> str:
 
 
 def _in_order(task: objects.Task, reply: ReadTaskFilesReply) -> list[bytes]:
-    found = {file.file_id: file.content for file in reply.files}
+    contents = {file.file_id: file.content for file in reply.files}
     try:
-        return [found[mount.file_id] for mount in task.spec.container.files]
+        return [contents[mount.file_id] for mount in task.spec.container.files]
     except KeyError:
         raise Refused("a voter told other files than the task has", Kind.UNAVAILABLE) from None

@@ -11,7 +11,7 @@ def volume_ids(task: objects.Task, view: HostView) -> dict[str, str]:
     """Returns the ids of a task's named volumes, by the names that the task uses."""
     names = named_volumes(task.spec)
     app = (task.meta.tenant, task.app)
-    own = (volume for volume in (view.volumes if names else ()) if volume.meta.name in names)
-    return {volume.meta.name: volume.meta.id for volume in own if (volume.meta.tenant, volume.app) == app} | {
+    candidates = (volume for volume in (view.volumes if names else ()) if volume.meta.name in names)
+    return {volume.meta.name: volume.meta.id for volume in candidates if (volume.meta.tenant, volume.app) == app} | {
         **task.spec.external_volumes
     }

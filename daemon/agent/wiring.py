@@ -40,7 +40,7 @@ def description(parts: Parts) -> Iterator[Feature]:
     devices = DeviceAgent(runtime.cdi, config.resources.shared_devices, reports)
 
     async def find_devices(task_status: trio.TaskStatus[None]) -> None:
-        await devices.poll()  # before the host is described: it would be one without devices for a while
+        await devices.poll()  # first, or the host would be reported without devices for a while
         task_status.started()
 
     yield Feature(
@@ -69,15 +69,16 @@ def tasks(parts: Parts) -> Iterator[Feature]:
 
 
 def cut_off(parts: Parts) -> Iterator[Feature]:
+    """Declares the endpoint monitor, which keeps load balancing correct while the host has no leader."""
     agent = parts.agent
     node_id = parts.identity.node_id
     sockets = parts.machine.sockets
-    neighbours = EndpointMonitor(
+    monitor = EndpointMonitor(
         parts.view, node_id, parts.contact, parts.peers, sockets, agent.ready_tasks, agent.endpoints_corrected
     )
-    parts.boot.is_confirmed = neighbours.is_confirmed
-    parts.view.status_watchers.append(lambda *_: neighbours.own_task_changed())
-    yield Feature(background_loops={"neighbours": neighbours.run}, host_handlers=[neighbours])
+    parts.boot.is_confirmed = monitor.is_confirmed
+    parts.view.status_watchers.append(lambda *_: monitor.own_task_changed())
+    yield Feature(background_loops={"neighbours": monitor.run}, host_handlers=[monitor])
 
 
 def volumes(parts: Parts) -> Iterator[Feature]:
@@ -110,9 +111,9 @@ def garbage(parts: Parts) -> Iterator[Feature]:
 def disk_guard(parts: Parts) -> Iterator[Feature]:
     machine = parts.machine
     view = parts.view
-    places = WriteLocations(parts.config, view, parts.runtime, parts.volumes)
+    locations = WriteLocations(parts.config, view, parts.runtime, parts.volumes)
     meter = machine.disk_meter(parts.runtime.cgroups)
-    guard = DiskGuard(meter, places, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
+    guard = DiskGuard(meter, locations, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
     view.status_watchers.append(guard.status_changes)
     yield Feature(background_loops={"disk guard": guard.run}, followers=[guard.changed])
     if (voter := parts.voter) is not None:

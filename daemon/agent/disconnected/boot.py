@@ -1,7 +1,7 @@
-"""Restarts pinned tasks from the start of the daemon until it first hears a leader.
+"""Restarts pinned tasks (see pinned.py) between the start of the daemon and its first contact with a leader.
 
-A task waits with its old container in place. A volume moves only after the containers of its tasks are removed, so
-that container proves to the next boot that the saved view is still right about the task.
+A task waits with its old container in place. A volume moves only after the containers of its tasks are removed, so that
+container proves to the next boot that the saved view is still right about the task.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ NO_FILES = "only a voter has its secrets and configs"
 
 
 class Boot:
-    """Makes restart decisions for pinned tasks. `has_files` says whether this host's own store has the secrets and
-    configs of the task with an id."""
+    """Makes restart decisions for pinned tasks.
+
+    `has_files(task_id)` returns whether this host's own store has the task's secrets and configs.
+    """
 
     def __init__(
         self, view: HostView, contact: Contact, has_files: Callable[[str], bool], now_unix_ms: Callable[[], int]
@@ -50,7 +52,7 @@ class Boot:
         if (restart := restart_after(task, end, attempt, self._now_unix_ms())) is None:
             return None
         due_s = trio.current_time() + (restart.not_before_unix_ms - self._now_unix_ms()) / 1000
-        needed = [
+        dependencies = [
             (dependency, self._endpoints_of(frontend.service_id))
             for dependency, frontend in pinned.dependencies(task, self._view)
             if not frontend.idle
@@ -58,29 +60,33 @@ class Boot:
         last_message = ""
         while is_wanted() and not self._contact.is_copy():
             if trio.current_time() >= due_s and self._contact.alone and not self.shuts_down:
-                if not (why := self._why_wait(task, needed)):
+                if not (reason := self._wait_reason(task, dependencies)):
                     return replace(restart, not_before_unix_ms=0, message="it starts without a leader")
-                if why != last_message:
-                    progress(last_message := why)
+                if reason != last_message:
+                    progress(last_message := reason)
             await trio.sleep(POLL_INTERVAL_S)
         return None
 
     def _endpoints_of(self, service_id: str) -> list[Endpoint]:
         return [item.endpoint for _, item in self._view.items_of("endpoint") if item.endpoint.service_id == service_id]
 
-    def _why_wait(self, task: Task, needed: list[tuple[Dependency, list[Endpoint]]]) -> str:
-        here = [other for other in self._view.tasks if (other.meta.tenant, other.app) == (task.meta.tenant, task.app)]
-        for dependency, endpoints in needed:
-            if not self._is_met(dependency, endpoints, here):
+    def _wait_reason(self, task: Task, dependencies: list[tuple[Dependency, list[Endpoint]]]) -> str:
+        local_tasks = [
+            other for other in self._view.tasks if (other.meta.tenant, other.app) == (task.meta.tenant, task.app)
+        ]
+        for dependency, endpoints in dependencies:
+            if not self._is_met(dependency, endpoints, local_tasks):
                 return f"it starts after {dependency.service}"
-        if member := waits_for(task, (other for other in here if other.service_id == task.service_id)):
+        if member := waits_for(task, (other for other in local_tasks if other.service_id == task.service_id)):
             return f"it starts after {member}"
         return NO_FILES if task.spec.container.files and not self._has_files(task.meta.id) else ""
 
-    def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], here: list[Task]) -> bool:
+    def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], local_tasks: list[Task]) -> bool:
         """Returns whether the dependency is up on any host, or the task ran without it before."""
-        own = [task for task in here if task.service == dependency.service and wanted(task) and not done_well(task)]
+        local_replicas = [
+            task for task in local_tasks if task.service == dependency.service and wanted(task) and not done_well(task)
+        ]
         needs_health = dependency.condition == dependency.CONDITION_HEALTHY
-        if any(task.status.ready if needs_health else task.status.pid for task in filter(alive, own)):
+        if any(task.status.ready if needs_health else task.status.pid for task in filter(alive, local_replicas)):
             return True
-        return any(map(self.is_confirmed, endpoints)) or not (own or endpoints)
+        return any(map(self.is_confirmed, endpoints)) or not (local_replicas or endpoints)

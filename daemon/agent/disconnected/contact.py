@@ -11,8 +11,11 @@ from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartb
 
 
 class Contact:
-    """Tracks the leader's last acknowledgement. For `majority_silent_s`, see RaftStatus. `is_copy` says
-    whether a leader has refused this machine as the copy of a host."""
+    """Tracks the leader's last acknowledgement.
+
+    For `majority_silent_s`, see RaftStatus. `is_copy` returns whether a leader has refused this machine as a clone of
+    another host.
+    """
 
     def __init__(
         self, view: HostView, heartbeat_ms: int, majority_silent_s: Callable[[], float], is_copy: Callable[[], bool]
@@ -21,14 +24,14 @@ class Contact:
         self._view = view
         self._heartbeat_ms = heartbeat_ms
         self._majority_silent_s = majority_silent_s
-        self._heard_s = trio.current_time()  # a daemon that starts has the whole limit to find its leader
-        self._waiting = trio.lowlevel.ParkingLot()
+        self._last_ack_s = trio.current_time()  # a daemon that starts has the whole limit to find its leader
+        self._waiters = trio.lowlevel.ParkingLot()
 
     def acknowledged(self, sent_s: float) -> None:
         """Records that the leader received the report sent at `sent_s` (trio's clock)."""
         # A leader that is cut off itself still acknowledges its own reports.
-        self._heard_s = max(self._heard_s, min(sent_s, trio.current_time() - self._majority_silent_s()))
-        self._waiting.unpark_all()
+        self._last_ack_s = max(self._last_ack_s, min(sent_s, trio.current_time() - self._majority_silent_s()))
+        self._waiters.unpark_all()
 
     @property
     def heartbeat_s(self) -> float:
@@ -37,16 +40,17 @@ class Contact:
     @property
     def left_s(self) -> float:
         """Returns the seconds of silence left until the host is `alone`: one heartbeat after its session ends."""
-        return self._heard_s + (SILENCE_HEARTBEATS_MAX + 1) * self.heartbeat_s - trio.current_time()
+        return self._last_ack_s + (SILENCE_HEARTBEATS_MAX + 1) * self.heartbeat_s - trio.current_time()
 
     @property
     def alone(self) -> bool:
+        """Returns whether the leader has been silent for so long that the host acts without it."""
         return self.left_s <= 0
 
     async def leader_answers(self) -> bool:
         """Waits to learn whether a leader acknowledges a report that is sent from now on."""
-        asked_s = trio.current_time()
-        while self._heard_s < asked_s and not self.alone:
+        start_s = trio.current_time()
+        while self._last_ack_s < start_s and not self.alone:
             with trio.move_on_after(self.left_s):
-                await self._waiting.park()
-        return self._heard_s >= asked_s
+                await self._waiters.park()
+        return self._last_ack_s >= start_s

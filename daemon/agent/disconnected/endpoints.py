@@ -4,6 +4,7 @@ The host probes the kernels of the hosts that have endpoints, and asks the daemo
 tasks are ready. This can only remove endpoints, or restore those that were ready or belong to kept tasks.
 After a boot it asks the daemons of all zones, and also restores the endpoints that a shutdown has withdrawn.
 
+A *kept* task is one that stays on its host while that host is disconnected.
 The hosts of a site reconnect one by one, and the leader marks the kept tasks of the later ones as away. For these
 endpoints, probing continues for a while.
 """
@@ -36,10 +37,10 @@ logger = logging.getLogger(__name__)
 
 HOSTS_A_ROUND_MAX = 64
 ANSWER_S_MAX = 1.0
-MISSES_MAX = 2  # in a row
-RETURN_S_MAX = 60.0
+MISSES_MAX = 2  # consecutive failed probes after which a host's endpoints are removed
+RETURN_S_MAX = 60.0  # how long endpoints that are marked as away are still probed once a leader is back
 
-ReadyHere = Callable[[], Collection[str] | None]  # ids of tasks; None: not known yet
+ReadyHere = Callable[[], Collection[str] | None]  # returns the ids of this host's ready tasks, or None if unknown
 
 
 class EndpointMonitor:
@@ -64,10 +65,10 @@ class EndpointMonitor:
         self._changed = changed
         self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; for the rest, the leader's state applies
         self._misses: Counter[str] = Counter()
-        self._asked_s: dict[str, float] = {}
+        self._last_probe_s: dict[str, float] = {}
         self._disconnected_s = -math.inf  # when the host was last without a leader
         self._booted = False
-        self._restorable: set[str] = set()  # ids of services, after a boot
+        self._restorable: set[str] = set()  # ids of the services whose endpoints may be restored after a boot
 
     async def list_ready_tasks(self, request: ListReadyTasksRequest, caller: Caller) -> ListReadyTasksReply:
         require_node(caller)
@@ -86,8 +87,8 @@ class EndpointMonitor:
             try:
                 await self._probe_while_leaderless()
             finally:
-                for known in (self._ready, self._misses, self._asked_s):
-                    known.clear()
+                for cache in (self._ready, self._misses, self._last_probe_s):
+                    cache.clear()
                 if self._view.correct_endpoints(None):
                     self._changed()
 
@@ -121,11 +122,11 @@ class EndpointMonitor:
                 self._restorable = _uniform_services(self._view) if self._booted else set()
             self._correct()
             nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
-            nodes.sort(key=lambda node: (self._asked_s.get(node.meta.id, -math.inf), not self._is_near(node)))
+            nodes.sort(key=lambda node: (self._last_probe_s.get(node.meta.id, -math.inf), not self._is_same_zone(node)))
             async with trio.open_nursery() as nursery:
                 for node in nodes[:HOSTS_A_ROUND_MAX]:
-                    self._asked_s[node.meta.id] = began_s
-                    nursery.start_soon(self._ask, node, len(nodes) > HOSTS_A_ROUND_MAX)
+                    self._last_probe_s[node.meta.id] = began_s
+                    nursery.start_soon(self._probe, node, len(nodes) > HOSTS_A_ROUND_MAX)
             self._correct()
             await trio.sleep_until(began_s + self._contact.heartbeat_s)
 
@@ -134,8 +135,8 @@ class EndpointMonitor:
             self._correct()
 
     def _correct(self) -> None:
-        if (own := self._ready_here()) is not None:
-            self._ready[self._node_id] = frozenset(own)
+        if (local_ready := self._ready_here()) is not None:
+            self._ready[self._node_id] = frozenset(local_ready)
         if self._view.correct_endpoints(self._is_ready):
             self._changed()
 
@@ -146,11 +147,11 @@ class EndpointMonitor:
         may_serve = endpoint.ready or endpoint.kept or endpoint.service_id in self._restorable
         return may_serve and endpoint.task_id in ready
 
-    def _is_near(self, node: Node) -> bool:
-        own = self._view.node(self._node_id) or Node()
-        return node.meta.labels.get(ZONE_LABEL) == own.meta.labels.get(ZONE_LABEL)
+    def _is_same_zone(self, node: Node) -> bool:
+        local_node = self._view.node(self._node_id) or Node()
+        return node.meta.labels.get(ZONE_LABEL) == local_node.meta.labels.get(ZONE_LABEL)
 
-    async def _ask(self, node: Node, briefly: bool) -> None:
+    async def _probe(self, node: Node, temporary_channel: bool) -> None:
         """Probes one host. If only its daemon is down, its containers still run and keep their last known state."""
         node_id = node.meta.id
         if not await self._sockets.answers(self._peers.address_of(node_id, node.address), node.api_port, ANSWER_S_MAX):
@@ -159,11 +160,15 @@ class EndpointMonitor:
                 self._ready[node_id] = frozenset()
             return
         del self._misses[node_id]
-        if not (self._is_near(node) or self._booted):
+        if not (self._is_same_zone(node) or self._booted):
             self._ready.pop(node_id, None)
             return
-        place = node_id, node.address, node.api_port
-        channel = self._peers.temporary_host(*place) if briefly else contextlib.nullcontext(self._peers.host(*place))
+        target = node_id, node.address, node.api_port
+        channel = (
+            self._peers.temporary_host(*target)
+            if temporary_channel
+            else contextlib.nullcontext(self._peers.host(*target))
+        )
         try:
             async with channel as stub:
                 reply: ListReadyTasksReply = await call(

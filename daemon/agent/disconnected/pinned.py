@@ -70,13 +70,16 @@ def _is_busy(volume: Volume) -> bool:
 
 
 def dependencies(task: Task, view: HostView) -> list[tuple[Dependency, Frontend]]:
-    """Returns the services that must be up first. A migration does not run again, so its own take its place."""
+    """Returns the services that must be up before the task starts.
+
+    A dependency that runs to completion, such as a migration, does not run again. Its own dependencies replace it.
+    """
     frontends = {frontend.service: frontend for frontend in view.frontends_of(task.meta.tenant, task.app)}
-    found = []
+    required = []
     for dependency in task.spec.depends_on:
         if dependency.condition != dependency.CONDITION_COMPLETED:
-            found.append(dependency)
+            required.append(dependency)
         elif dependency.service in frontends:
             names = frontends[dependency.service].depends_on
-            found += (Dependency(service=name, condition=dependency.CONDITION_HEALTHY) for name in names)
-    return [(dependency, frontends.get(dependency.service, Frontend())) for dependency in found]
+            required += (Dependency(service=name, condition=dependency.CONDITION_HEALTHY) for name in names)
+    return [(dependency, frontends.get(dependency.service, Frontend())) for dependency in required]

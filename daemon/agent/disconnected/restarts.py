@@ -1,4 +1,7 @@
-"""Decides when a host restarts a kept task by itself, and in which order after a reboot."""
+"""Decides when a host restarts a kept task by itself, and in which order after a reboot.
+
+A *kept* task is one that stays on its host while that host is disconnected. For *pinned* tasks, see pinned.py.
+"""
 
 from __future__ import annotations
 
@@ -19,22 +22,22 @@ TURN_WAIT_S_MAX = 120.0  # with a leader, a task that restarts waits for no depe
 POLL_INTERVAL_S = 0.25
 
 
-def waits_for(task: objects.Task, here: Iterable[objects.Task]) -> str:
+def waits_for(task: objects.Task, local_tasks: Iterable[objects.Task]) -> str:
     """Returns the name of another kept or pinned task on this host that must start first, or "". Pure."""
     conditions = {dependency.service: dependency.condition for dependency in task.spec.depends_on}
     in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
-    for other in here:
+    for other in local_tasks:
         if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not _comes_up(other):
             continue
         if other.service_id == task.service_id:
-            behind = in_order and other.slot < task.slot and not other.status.ready
+            must_wait = in_order and other.slot < task.slot and not other.status.ready
         elif conditions.get(other.service) == objects.Dependency.CONDITION_STARTED:
-            behind = not other.status.pid
+            must_wait = not other.status.pid
         elif conditions.get(other.service) == objects.Dependency.CONDITION_HEALTHY:
-            behind = not other.status.ready
+            must_wait = not other.status.ready
         else:
-            behind = other.service in conditions  # until it has completed
-        if behind:
+            must_wait = other.service in conditions  # until it has completed
+        if must_wait:
             return other.meta.name
     return ""
 
@@ -44,13 +47,15 @@ def _comes_up(task: objects.Task) -> bool:
     return alive(task) and (is_kept(task.spec) or (has_run and may_be_pinned(task.spec)))
 
 
-def restart_after(task: objects.Task, end: objects.TaskStatus, attempt: int, now_unix_ms: int) -> Restart | None:
+def restart_after(
+    task: objects.Task, final_status: objects.TaskStatus, attempt: int, now_unix_ms: int
+) -> Restart | None:
     """Returns the restart that the task's policy calls for after this end, if any. Pure."""
-    over = deepcopy(task)
-    over.status.CopyFrom(end)
-    over.attempt = attempt
-    over.status.finished_unix_ms = now_unix_ms
-    return next_restart(over, now_unix_ms)
+    ended_task = deepcopy(task)
+    ended_task.status.CopyFrom(final_status)
+    ended_task.attempt = attempt
+    ended_task.status.finished_unix_ms = now_unix_ms
+    return next_restart(ended_task, now_unix_ms)
 
 
 class Restarts:
@@ -63,7 +68,7 @@ class Restarts:
 
     async def after(self, task: objects.Task, end: objects.TaskStatus, attempt: int) -> Restart | None:
         """Returns the restart to perform, or None if a leader can replace the task or its restart policy ends it.
-        A copy of a host restarts nothing, since the original runs the task."""
+        A clone of a host restarts nothing, since the original runs the task."""
         if await self._contact.leader_answers() or self._contact.is_copy():
             return None
         return restart_after(task, end, attempt, self._now_unix_ms())
@@ -71,8 +76,8 @@ class Restarts:
     async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
         last_message = ""
         with trio.move_on_after(TURN_WAIT_S_MAX):
-            while other := waits_for(task, self._view.tasks):
-                if other != last_message:
-                    progress(f"its host restarts it after {other}")
-                last_message = other
+            while blocker := waits_for(task, self._view.tasks):
+                if blocker != last_message:
+                    progress(f"its host restarts it after {blocker}")
+                last_message = blocker
                 await trio.sleep(POLL_INTERVAL_S)

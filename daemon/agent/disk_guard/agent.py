@@ -1,6 +1,7 @@
 """Watches the host's file systems, reports the tenants' disk usage, and stops tasks that use too much.
 
 The loop sleeps until the tasks change or a file system's usage moves by a step. Only then are folders measured.
+The *ballast* is disk space that the daemon reserves, and releases when the disk is full.
 """
 
 from __future__ import annotations
@@ -30,15 +31,15 @@ from proto.process import ticker
 
 logger = logging.getLogger(__name__)
 
-CHANGE_PAUSE_S = 0.1  # between rounds that are made for changes of tasks
+CHANGE_PAUSE_S = 0.1  # minimum pause between rounds that are triggered by task changes
 CHANGE_PAUSE_PER_TASK_S = 0.005
 SLICE_PAUSE_S = 0.2  # between slices of measuring while there is no hurry
 QUOTA_POLL_S = 1.0  # while a task with a limit runs
 QUOTA_COST_TIMES = 20  # the pause after a quota measurement, as a multiple of its duration
-REFRESH_S_MIN = 30.0  # until any change at all is measured
-REFRESH_COST_TIMES = 200
+REFRESH_S_MIN = 30.0  # this long after a full measurement, even a small change triggers another
+REFRESH_COST_TIMES = 200  # or this multiple of the measurement's duration, if that is longer
 LOCATE_INTERVAL_S = 60.0
-_VIEWED = ("task", "volume", "tenant", "log")
+_WATCHED_KINDS = ("task", "volume", "tenant", "log")
 
 
 class DiskGuard:
@@ -54,17 +55,17 @@ class DiskGuard:
         reports: Reports,
     ) -> None:
         self._meter = meter
-        self._finder = places
+        self._location_finder = places
         self._view = view
         self._node_id = node_id
         self._runners = runners
         self._reports = reports
         self._calls = DiskCalls()
-        self._systems: dict[int, FileSystem] = {}  # by device
+        self._file_systems: dict[int, FileSystem] = {}  # by device
         self._devices: dict[Path, int] = {}  # by root
         self._located_s = -math.inf
         self._unlocated = False
-        self._places: dict[Location, LocationInfo] = {}
+        self._locations: dict[Location, LocationInfo] = {}
         self._versions: list[int] = []
         self._changed = trio.Event()
         self._quota_enforcer = quota.QuotaEnforcer()
@@ -86,76 +87,79 @@ class DiskGuard:
             while True:
                 await self._wait(await self._round())
         finally:
-            for system in self._systems.values():
+            for system in self._file_systems.values():
                 system.close()
 
     def _view_versions(self) -> list[int]:
-        return [self._view.version(kind) for kind in _VIEWED]
+        return [self._view.version(kind) for kind in _WATCHED_KINDS]
 
     async def _round(self) -> dict[FileSystem, DiskUsage]:
-        """Returns the file systems that answered."""
-        self._changed, runners = trio.Event(), self._runners()
-        if runners is not None and (self._versions != self._view_versions() or not self._finder.is_complete):
+        """Measures the file systems and applies the quotas. Returns the usage of each file system that answered."""
+        self._changed = trio.Event()
+        runners = self._runners()
+        if runners is not None and (self._versions != self._view_versions() or not self._location_finder.is_complete):
             self._versions = self._view_versions()
-            self._places = await self._finder.find(task for task in self._view.tasks if task.meta.id in runners)
-        await self._locate(self._finder.roots(self._places))
+            self._locations = await self._location_finder.find(
+                task for task in self._view.tasks if task.meta.id in runners
+            )
+        await self._locate(self._location_finder.roots(self._locations))
         usages: dict[FileSystem, DiskUsage] = {}
         async with trio.open_nursery() as nursery:
-            for device, system in self._systems.items():
-                nursery.start_soon(self._inspect, system, self._places_on(device), usages)
+            for device, system in self._file_systems.items():
+                nursery.start_soon(self._inspect, system, self._locations_on(device), usages)
         if runners is not None:
             self._apply_quotas()
-        return {system: usages[system] for system in self._systems.values() if system in usages}
+        return {system: usages[system] for system in self._file_systems.values() if system in usages}
 
     async def _locate(self, roots: Mapping[Path, bool]) -> None:
         """Finds the file systems of `roots`, and rechecks periodically: a disk may have been mounted there."""
         if roots.keys() == self._devices.keys() and trio.current_time() < self._located_s + LOCATE_INTERVAL_S:
             return
         self._located_s = trio.current_time()
-        before = self._systems
-        devices = self._devices
-        self._systems = {}
+        old_systems = self._file_systems
+        old_devices = self._devices
+        self._file_systems = {}
         self._devices = {}
         for root, keeps_ballast in roots.items():
-            if (found := await self._calls.ask(root, partial(self._meter.locate, root))) is None:
+            if (mount := await self._calls.ask(root, partial(self._meter.locate, root))) is None:
                 continue
-            device, folder = found
+            device, folder = mount
             self._devices[root] = device
-            if device not in self._systems:
-                known = before.pop(device, None) if devices.get(root) == device else None
-                self._systems[device] = known or FileSystem(self._meter, folder, keeps_ballast)
+            if device not in self._file_systems:
+                existing = old_systems.pop(device, None) if old_devices.get(root) == device else None
+                self._file_systems[device] = existing or FileSystem(self._meter, folder, keeps_ballast)
         self._unlocated = roots.keys() != self._devices.keys()
-        for system in before.values():
+        for system in old_systems.values():
             system.close()
 
-    def _places_on(self, device: int) -> dict[Location, LocationInfo]:
+    def _locations_on(self, device: int) -> dict[Location, LocationInfo]:
         return {
-            place: owned
-            for place, owned in self._places.items()
-            if owned.root is None or self._devices.get(owned.root) == device
+            location: info
+            for location, info in self._locations.items()
+            if info.root is None or self._devices.get(info.root) == device
         }
 
     async def _inspect(
-        self, system: FileSystem, places: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
+        self, system: FileSystem, locations: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
     ) -> None:
         now_s = trio.current_time()
         (step, _) = self._step(system)
 
         def measure() -> tuple[DiskUsage, Snapshot | None]:
             usage = system.usage()
-            everything = system.usage_at_scan_start is None or pressure.has_moved(
+            full_scan = system.usage_at_scan_start is None or pressure.has_moved(
                 system.usage_at_scan_start, usage, step
             )
-            if not (everything or system.is_measuring or system.locations_changed(places)):
+            if not (full_scan or system.is_measuring or system.locations_changed(locations)):
                 return usage, None
-            snapshot = system.measure(places, everything, now_s)
+            snapshot = system.measure(locations, full_scan, now_s)
             return snapshot.usage, snapshot
 
         if (answer := await self._calls.ask(system, measure)) is None:
             return
         usages[system], snapshot = answer
         if snapshot is not None:
-            self._stop(pressure.culprits(system.history, places))
+            self._stop(pressure.culprits(system.history, locations))
         if system.ballast_is_due(usages[system]):  # only now, or the culprit would take it
             await self._calls.ask(system, system.reconcile_ballast)
 
@@ -176,7 +180,7 @@ class DiskGuard:
     async def _wait(self, usages: Mapping[FileSystem, DiskUsage]) -> None:
         if any(system.is_measuring and pressure.is_tight(usage) for system, usage in usages.items()):
             return
-        has_writers = any(owned.writers for owned in self._places.values())
+        has_writers = any(info.writers for info in self._locations.values())
         poll_s_max = QUOTA_POLL_S if self._has_limits() else ticker.IDLE_INTERVAL_S
 
         async def watch(system: FileSystem, step: Amount, poll_s: float) -> None:
@@ -191,7 +195,7 @@ class DiskGuard:
 
         async with trio.open_nursery() as nursery:
             scope = nursery.cancel_scope
-            if len(usages) < len(self._systems) or self._unlocated or not self._versions:
+            if len(usages) < len(self._file_systems) or self._unlocated or not self._versions:
                 scope.deadline = trio.current_time() + (ticker.IDLE_INTERVAL_S if self._versions else QUOTA_POLL_S)
             for system, usage in usages.items():
                 step, until_s = self._step(system)
@@ -209,31 +213,31 @@ class DiskGuard:
 
     def _quota_bytes_by_tenant(self) -> dict[str, int]:
         """Returns the bytes that each tenant with a quota may store on this host."""
-        found = {}
+        limits = {}
         for _, item in self._view.items_of("tenant"):
             if (limit := written_bytes_max(tenant := item.tenant)) is not None:
                 elsewhere = written_bytes(tenant) - tenant.disk_use.written_bytes.get(self._node_id, 0)
-                found[tenant.meta.name] = limit - elsewhere
-        return found
+                limits[tenant.meta.name] = limit - elsewhere
+        return limits
 
     def _has_limits(self) -> bool:
-        room = self._quota_bytes_by_tenant()
-        return bool(room) and any(owned.writers and owned.tenant in room for owned in self._places.values())
+        limits = self._quota_bytes_by_tenant()
+        return bool(limits) and any(info.writers and info.tenant in limits for info in self._locations.values())
 
     def _apply_quotas(self) -> None:
         sizes: dict[Location, Amount] = {}
         written: dict[str, int] = {}
-        for snapshot in (system.history[-1] for system in self._systems.values() if system.history):
+        for snapshot in (system.history[-1] for system in self._file_systems.values() if system.history):
             written.update(snapshot.written)
-            for place, size in snapshot.sizes.items():
-                if place in self._places:
-                    sizes[place] = Amount(*map(sum, zip(sizes.get(place, Amount()), size, strict=True)))
-        self._stop(self._quota_enforcer.verdicts(sizes, self._places, written, self._quota_bytes_by_tenant()))
-        if self._reported or sizes.keys() == self._places.keys():  # partial sums would overwrite the stored totals
+            for location, size in snapshot.sizes.items():
+                if location in self._locations:
+                    sizes[location] = Amount(*map(sum, zip(sizes.get(location, Amount()), size, strict=True)))
+        self._stop(self._quota_enforcer.verdicts(sizes, self._locations, written, self._quota_bytes_by_tenant()))
+        if self._reported or sizes.keys() == self._locations.keys():  # partial sums would overwrite the stored totals
             isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
             used = {
                 name: used_bytes
-                for name, used_bytes in quota.bytes_by_tenant(sizes, self._places).items()
+                for name, used_bytes in quota.bytes_by_tenant(sizes, self._locations).items()
                 if name in isolated
             }
             self._reported = quota.to_report(used, self._reported)

@@ -1,4 +1,7 @@
-"""Tracks one watched file system: the scans of its write locations, its history and its ballast."""
+"""Tracks one watched file system: the scans of its write locations, its history and its ballast.
+
+The *ballast* is disk space that the daemon reserves, and releases when the disk is full.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ from daemon.agent.disk_guard.model import BYTES, Amount, DiskUsage, Location, Lo
 
 logger = logging.getLogger(__name__)
 
-SLICE_S = 0.02  # of measuring, after which the results so far are evaluated
-SCANS_AT_ONCE_MAX = 64  # that are paused; each holds descriptors
+SLICE_S = 0.02  # time slice for measuring, after which the results so far are evaluated
+SCANS_AT_ONCE_MAX = 64  # limit on paused scans; each holds file descriptors
 
 
 class FileSystem:
@@ -25,17 +28,17 @@ class FileSystem:
         self.history: list[Snapshot] = []
         self.usage_at_scan_start: DiskUsage | None = None  # of the last full measurement
         self.scan_start_s = float("-inf")
-        self.cost_s = 0.0  # of measuring since then
+        self.cost_s = 0.0  # time spent measuring since `scan_start_s`
         self._meter = meter
         self._keeps_ballast = keeps_ballast
         self._ballast: Ballast | None = None
         self._sizes: dict[Location, Amount] = {}
-        self._waiting: dict[Location, None] = {}
+        self._queue: dict[Location, None] = {}
         self._scans: dict[Location, Scan] = {}
 
     @property
     def is_measuring(self) -> bool:
-        return bool(self._waiting or self._scans)
+        return bool(self._queue or self._scans)
 
     def usage(self) -> DiskUsage:
         """Returns the size, used and free space, without the ballast. Raises OSError."""
@@ -43,8 +46,8 @@ class FileSystem:
 
     def without_ballast(self, usage: DiskUsage) -> DiskUsage:
         """Subtracts the ballast from the usage, so that allocating or releasing it does not look like growth."""
-        held = self._ballast.amount if self._ballast is not None else Amount()
-        return usage._replace(used=Amount(usage.used.bytes - held.bytes, usage.used.inodes - held.inodes))
+        reserved = self._ballast.amount if self._ballast is not None else Amount()
+        return usage._replace(used=Amount(usage.used.bytes - reserved.bytes, usage.used.inodes - reserved.inodes))
 
     def locations_changed(self, locations: Mapping[Location, LocationInfo]) -> bool:
         """Returns whether the measured locations differ from `locations`."""
@@ -61,8 +64,8 @@ class FileSystem:
             self._scans.pop(location).close()
         self._sizes = {location: size for location, size in self._sizes.items() if location in locations}
         due = (location for location in locations if everything or location not in self._sizes)
-        wanted = dict.fromkeys([*self._waiting, *due])
-        self._waiting = {location: None for location in wanted if location in locations and location not in self._scans}
+        wanted = dict.fromkeys([*self._queue, *due])
+        self._queue = {location: None for location in wanted if location in locations and location not in self._scans}
         began_s = self._meter.scan_clock_s()
         while self.is_measuring and self._meter.scan_clock_s() < began_s + SLICE_S:
             self._advance(locations)
@@ -74,9 +77,9 @@ class FileSystem:
         return snapshot
 
     def _advance(self, locations: Mapping[Location, LocationInfo]) -> None:
-        if self._waiting and len(self._scans) < SCANS_AT_ONCE_MAX:
-            location = next(iter(self._waiting))
-            del self._waiting[location]
+        if self._queue and len(self._scans) < SCANS_AT_ONCE_MAX:
+            location = next(iter(self._queue))
+            del self._queue[location]
             path = locations[location].path
             scan = self._meter.scan_folder(path) if path else self._meter.scan_deleted(location.id, self.folder)
         else:

@@ -22,7 +22,7 @@ from runtime.cgroups import Groups, kernel_text, process_ids
 from runtime.walk import walk
 
 ENTRIES_AT_ONCE = 256
-BALLAST_FILES = 16  # so that it holds inodes too
+BALLAST_FILES = 16  # the ballast is several files, so that it reserves inodes too
 
 Scan = Generator[None, None, Amount]  # pauses after every few entries
 
@@ -89,30 +89,31 @@ class DiskMeter:
         with contextlib.suppress(OSError), contextlib.closing(walk(folder)) as entries:
             device = folder.lstat().st_dev
             for count, status in enumerate((info for _, info in entries if info.st_dev == device), start=1):
-                names = 1 if stat.S_ISDIR(status.st_mode) else max(status.st_nlink, 1)
-                size_bytes, inodes = size_bytes + status.st_blocks * 512 / names, inodes + 1 / names
+                link_count = 1 if stat.S_ISDIR(status.st_mode) else max(status.st_nlink, 1)
+                size_bytes += status.st_blocks * 512 / link_count
+                inodes += 1 / link_count
                 if count % ENTRIES_AT_ONCE == 0:
                     yield
         return Amount(round(size_bytes), round(inodes))
 
     def scan_deleted(self, container_id: str, beside: Path) -> Scan:
         """Measures the deleted files that a container holds open on the file system of `beside`."""
-        found: dict[tuple[int, int], int] = {}
+        sizes: dict[tuple[int, int], int] = {}
         try:
-            wanted = _shape(os.statvfs(beside))
+            geometry = _geometry(os.statvfs(beside))
         except OSError:
             return Amount()
         for process_id in process_ids(self._groups.of(container_id)):
             for count, link in enumerate(_descriptors(process_id), start=1):
                 with contextlib.suppress(OSError):
                     # The overlay of a container has a device number of its own, and the size of the disk below it.
-                    if os.readlink(link).endswith(" (deleted)") and _shape(os.statvfs(link)) == wanted:  # noqa: PTH115
+                    if os.readlink(link).endswith(" (deleted)") and _geometry(os.statvfs(link)) == geometry:  # noqa: PTH115
                         status = os.stat(link)  # noqa: PTH116 - a Path for each of thousands would cost more
                         if not status.st_nlink:
-                            found[status.st_dev, status.st_ino] = status.st_blocks * 512
+                            sizes[status.st_dev, status.st_ino] = status.st_blocks * 512
                 if count % ENTRIES_AT_ONCE == 0:
                     yield
-        return Amount(sum(found.values()), len(found))
+        return Amount(sum(sizes.values()), len(sizes))
 
     def written_bytes(self, container_id: str) -> int:
         """Returns the bytes that a container's processes, and their reaped children, have written to disks."""
@@ -129,7 +130,7 @@ class DiskMeter:
                 os.kill(process_id, signal.SIGKILL)
 
 
-def _shape(status: os.statvfs_result) -> tuple[int, int]:
+def _geometry(status: os.statvfs_result) -> tuple[int, int]:
     return status.f_blocks, status.f_frsize
 
 

@@ -51,8 +51,8 @@ class LocationInfo:
     path: Path | None
     tenant: str
     writers: tuple[str, ...] = ()  # ids of the tasks that can write to it now
-    name: str = ""  # of a named volume; the mount point of an anonymous one
-    began_empty: bool = False  # while this daemon ran, so that all it holds is growth
+    name: str = ""  # the name of a named volume, or the mount point of an anonymous one
+    began_empty: bool = False  # created while this daemon ran, so all its content counts as growth
 
 
 @dataclass(frozen=True)

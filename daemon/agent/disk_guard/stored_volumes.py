@@ -1,4 +1,4 @@
-"""Indexes the volumes of the view for the disk guard, at a cost that follows their changes."""
+"""Indexes this host's volumes for the disk guard. The index is updated incrementally as volumes change."""
 
 from __future__ import annotations
 
@@ -30,22 +30,22 @@ class StoredVolumes:
 
     def locations(self, tasks: Iterable[Task]) -> dict[Location, LocationInfo]:
         """Returns the named volumes that `tasks` can write to, and all volumes of isolated tenants."""
-        self._follow()
-        found: dict[Location, LocationInfo] = {}
+        self._update_index()
+        locations: dict[Location, LocationInfo] = {}
         for _, item in self._view.items_of("tenant"):
-            found.update(self._by_tenant.get(item.tenant.meta.name, {}))
+            locations.update(self._by_tenant.get(item.tenant.meta.name, {}))
         writers: dict[str, list[str]] = {}
         for task in tasks:
             writable = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
             for name in sorted(writable.intersection(named_volumes(task.spec))):
-                own_id = self._ids.get((task.meta.tenant, task.app, name), "")
-                writers.setdefault(task.spec.external_volumes.get(name, own_id), []).append(task.meta.id)
+                app_volume_id = self._ids.get((task.meta.tenant, task.app, name), "")
+                writers.setdefault(task.spec.external_volumes.get(name, app_volume_id), []).append(task.meta.id)
         for volume_id, task_ids in writers.items():
             if (volume := self._volumes.get(volume_id)) is not None:
-                found[_location(volume)] = self._info(volume, tuple(task_ids))
-        return found
+                locations[_location(volume)] = self._info(volume, tuple(task_ids))
+        return locations
 
-    def _follow(self) -> None:
+    def _update_index(self) -> None:
         view = self._view
         keys = None if self._position is None else view.changed_since(self._position, "volume")
         self._position = view.position
@@ -61,7 +61,8 @@ class StoredVolumes:
                     del self._ids[_name(before)]
             volume = view.volume(volume_id)
             if volume is not None and driver_of(volume.storage) == LOCAL and is_listed(volume):
-                self._volumes[volume_id], self._ids[_name(volume)] = volume, volume_id
+                self._volumes[volume_id] = volume
+                self._ids[_name(volume)] = volume_id
                 self._by_tenant.setdefault(tenant_of(volume), {})[_location(volume)] = self._info(volume, ())
 
     def _info(self, volume: Volume, writers: tuple[str, ...]) -> LocationInfo:

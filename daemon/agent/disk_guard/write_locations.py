@@ -25,7 +25,7 @@ from storage import mount_plan
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
 
-CONTAINERD_S_MAX = 0.5  # a writable layer that it does not name in time is asked for again
+CONTAINERD_S_MAX = 0.5  # timeout for containerd; writable layers that it has not named by then are queried again
 
 
 class WriteLocations:
@@ -34,20 +34,20 @@ class WriteLocations:
         self._view = view
         self._runtime = runtime
         self._volumes = volumes
-        self._stored = StoredVolumes(config.storage, view)
+        self._stored_volumes = StoredVolumes(config.storage, view)
         self._began_unix_ms = clock.unix_ms()
-        self._containerd: Path | None = None
+        self._containerd_folder: Path | None = None
         self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
         self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
         self.is_complete = False  # containerd answered every query of `find`
 
-    def roots(self, places: Mapping[Location, LocationInfo]) -> dict[Path, bool]:
+    def roots(self, locations: Mapping[Location, LocationInfo]) -> dict[Path, bool]:
         """Maps the folders whose file systems are watched to whether they get a ballast. Pools get none, since open
         files would keep them from being unmounted. Nor do logs, which may be in memory."""
         config = self._config
-        own = (config.host.state_folder, self._containerd, config.storage.volumes_folder)
-        others = (config.logs.folder, *(owned.root for owned in places.values()))
-        return {root: root in own for root in (*own, *others) if root is not None}
+        ballast_roots = (config.host.state_folder, self._containerd_folder, config.storage.volumes_folder)
+        other_roots = (config.logs.folder, *(info.root for info in locations.values()))
+        return {root: root in ballast_roots for root in (*ballast_roots, *other_roots) if root is not None}
 
     async def find(self, tasks: Iterable[objects.Task]) -> dict[Location, LocationInfo]:
         """Returns all write locations, given the `tasks` that may have processes here."""
@@ -55,10 +55,10 @@ class WriteLocations:
         self.is_complete = False
         with trio.move_on_after(CONTAINERD_S_MAX), contextlib.suppress(RuntimeFailure):
             await self._ask_containerd(tasks)
-        found = self._stored.locations(tasks)
+        locations = self._stored_volumes.locations(tasks)
         for task in tasks:
-            found.update(self._of_task(task))
-        return found
+            locations.update(self._task_locations(task))
+        return locations
 
     async def _ask_containerd(self, tasks: list[objects.Task]) -> None:
         keys = {
@@ -69,8 +69,8 @@ class WriteLocations:
         digests = {task.image_digest for task in tasks}
         self._layers = {key: path for key, path in self._layers.items() if key in keys}
         self._image_volumes = {digest: paths for digest, paths in self._image_volumes.items() if digest in digests}
-        if self._containerd is None:
-            self._containerd = max(await self._runtime.spaces.folders(), default=None)
+        if self._containerd_folder is None:
+            self._containerd_folder = max(await self._runtime.spaces.folders(), default=None)
         complete = True
         for key, task in keys.items():
             try:
@@ -84,27 +84,29 @@ class WriteLocations:
                 complete = False
         self.is_complete = complete
 
-    def _of_task(self, task: objects.Task) -> Iterator[tuple[Location, LocationInfo]]:
+    def _task_locations(self, task: objects.Task) -> Iterator[tuple[Location, LocationInfo]]:
         task_id = task.meta.id
         config = self._config
         is_new = not 0 < task.status.started_unix_ms < self._began_unix_ms
 
-        def owned(root: Path | None, path: Path | None, name: str = "", began_empty: bool = is_new) -> LocationInfo:
+        def location_info(
+            root: Path | None, path: Path | None, name: str = "", began_empty: bool = is_new
+        ) -> LocationInfo:
             return LocationInfo(root, path, tenant_of(task), (task_id,), name, began_empty)
 
-        yield Location(DiskStop.PLACE_LOGS, task_id), owned(config.logs.folder, config.logs.folder / task_id)
+        yield Location(DiskStop.PLACE_LOGS, task_id), location_info(config.logs.folder, config.logs.folder / task_id)
         for container_id in containers_of(task, task.status):
-            yield Location(DiskStop.PLACE_DELETED_FILES, container_id), owned(None, None)
-            if (layer := self._layers.get((container_id, task.status.host_restarts))) and self._containerd:
+            yield Location(DiskStop.PLACE_DELETED_FILES, container_id), location_info(None, None)
+            if (layer := self._layers.get((container_id, task.status.host_restarts))) and self._containerd_folder:
                 yield (
                     Location(DiskStop.PLACE_LAYER, container_id),
-                    owned(self._containerd, layer, "", is_new and not task.layer),
+                    location_info(self._containerd_folder, layer, "", is_new and not task.layer),
                 )
         for volume_id, target in self._anonymous_mounts(task):
             path = self._volumes.path(volume_id)
             yield (
                 Location(DiskStop.PLACE_ANONYMOUS_VOLUME, volume_id),
-                owned(config.storage.volumes_folder, path, target, is_new and volume_id.startswith(task_id)),
+                location_info(config.storage.volumes_folder, path, target, is_new and volume_id.startswith(task_id)),
             )
 
     def _anonymous_mounts(self, task: objects.Task) -> Iterator[tuple[str, str]]:

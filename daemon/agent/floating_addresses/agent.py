@@ -25,11 +25,13 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.25  # while an address is held
 ANNOUNCE_AFTER_S = (0.0, 0.3, 1.0, 3.0)  # an announcement may be lost
-OVERDUE_SHARE = 0.42  # of the lease: an acknowledgement is overdue, and there is still time to ask others
-ASKING_SHARE = 0.11  # of the lease: for their answers
-# In a row, before an address that has lapsed is taken again: one probe can miss its new holder, as a partition ends.
+OVERDUE_SHARE = 0.42  # fraction of the lease after which an acknowledgement is overdue, leaving time to probe
+ASKING_SHARE = 0.11  # fraction of the lease to wait for answers to the probes
+# Consecutive connected rounds before a lapsed address is taken again: a single probe can miss its new holder while a
+# partition ends.
 RETAKE_ROUNDS_MIN = 3
-# On the only voter. No other host can become leader, so its addresses can outlast a stall or a restart of fairwayd.
+# The lease on a cluster's only voter. No other host can become leader, so its addresses can outlast a stall or a
+# restart of fairwayd.
 ONLY_VOTER_LEASE_S = 30.0
 
 
@@ -45,18 +47,18 @@ class FloatingAgent:
         failsafe: Failsafe | None = None,
         majority_silent_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """Takes `majority_silent_s` as defined by RaftStatus."""
+        """For `majority_silent_s`, see RaftStatus."""
         self._majority_silent_s = majority_silent_s
         self._view = view
         self._node_id = node_id
         self._lease_s = lease_s
         self._failsafe = failsafe
         self._kernel = kernel
-        self._acknowledged_s: float | None = None  # when the last report was sent that was acknowledged
+        self._acknowledged_s: float | None = None  # send time of the last acknowledged report
         self._renewed_s: dict[str, float] = {}  # address that this host is entitled to -> when its lease began
         self._in_kernel_s: dict[str, float] = {}  # the same, as last applied to the kernel
         self._yielded_s: dict[str, float] = {}  # address -> when another machine answered for it
-        self._connected_rounds = 0  # in a row, without the leader
+        self._connected_rounds = 0  # consecutive rounds without a leader in which the host was not cut off
         self._assigned: list[str] = []  # assigned by the cluster, as of the last pass
         self._wake = trio.Event()
         self._problems: list[str] = []
@@ -81,8 +83,8 @@ class FloatingAgent:
                 await self._adopt()
             while True:
                 self._wake = trio.Event()
-                taken = await self._hold()
-                for address in taken:
+                added = await self._apply_leases()
+                for address in added:
                     nursery.start_soon(self._announce, address)
                 if self._failsafe is not None and await self._renew_without_leader(self._failsafe):
                     continue
@@ -98,10 +100,10 @@ class FloatingAgent:
 
     async def _adopt(self) -> None:
         """Adopts the addresses that the previous process held; they are then renewed or removed like any other."""
-        if not (given := self._own_addresses()):
+        if not (assigned := self._assigned_addresses()):
             return
         try:
-            await trio.to_thread.run_sync(self._kernel.adopt, given)
+            await trio.to_thread.run_sync(self._kernel.adopt, assigned)
         except NetworkError as error:
             logger.warning("%s", error)
         self._renewed_s = dict.fromkeys(self._kernel.held, trio.current_time() - self._lease_s * OVERDUE_SHARE)
@@ -135,35 +137,36 @@ class FloatingAgent:
                 self._renewed_s[address] = started_s
         return not cut_off or any(rivals.values())
 
-    async def _hold(self) -> list[str]:
+    async def _apply_leases(self) -> list[str]:
         """Applies the leases to the kernel, and returns the newly added addresses."""
-        own = self._view.node(self._node_id)
-        before = self._kernel.held
-        self._assigned = self._own_addresses() if own is not None else []
+        local_node = self._view.node(self._node_id)
+        held_before = self._kernel.held
+        self._assigned = self._assigned_addresses() if local_node is not None else []
         self._follow_leader()
         only_voter = bool(self._assigned) and [node.meta.id for node in self._view.nodes if node.voter] == [
             self._node_id
         ]
         lease_s = max(self._lease_s, ONLY_VOTER_LEASE_S) if only_voter else self._lease_s
-        wanted = {}
+        lifetimes = {}
         for held_address, renewed_s in self._renewed_s.items():
             remaining_s = renewed_s + lease_s - trio.current_time()
             if remaining_s > POLL_INTERVAL_S:
-                news = renewed_s != self._in_kernel_s.get(held_address) or held_address not in before
-                wanted[held_address] = valid_seconds(remaining_s) if news else 0
+                needs_update = renewed_s != self._in_kernel_s.get(held_address) or held_address not in held_before
+                lifetimes[held_address] = valid_seconds(remaining_s) if needs_update else 0
         self._in_kernel_s = dict(self._renewed_s)
         try:
-            address = own.address if own is not None else ""
-            taken, problems = await trio.to_thread.run_sync(self._kernel.hold, wanted, address)
+            address = local_node.address if local_node is not None else ""
+            added, problems = await trio.to_thread.run_sync(self._kernel.hold, lifetimes, address)
         except NetworkError as error:
-            taken, problems = [], [str(error)]
-        for held_address in problems:
-            if held_address not in self._problems:
-                logger.warning("%s", held_address)
+            added = []
+            problems = [str(error)]
+        for problem in problems:
+            if problem not in self._problems:
+                logger.warning("%s", problem)
         self._problems = problems
-        for held_address in sorted(before - self._kernel.held):
+        for held_address in sorted(held_before - self._kernel.held):
             logger.info("floating address %s is not here any more", held_address)
-        return taken
+        return added
 
     def _follow_leader(self) -> None:
         """Ends the leases of addresses that are no longer assigned here, and renews the rest on an acknowledgement."""
@@ -178,7 +181,7 @@ class FloatingAgent:
             if self._acknowledged_s is not None and self._acknowledged_s > last_s:
                 self._renewed_s[address] = self._acknowledged_s
 
-    def _own_addresses(self) -> list[str]:
+    def _assigned_addresses(self) -> list[str]:
         return [
             key.partition("/")[2]
             for key, item in self._view.items_of("floating")

@@ -1,7 +1,7 @@
 """Decides whether a host that gets no answer from the leader may keep its floating addresses.
 
-It may unless it is cut off: a connected host would know of any active leader. The voters' kernels answer even while
-their daemons are slow or down.
+It may keep them unless it is cut off, because a connected host would know of any active leader.
+The voters' kernels answer even while their daemons are slow or down.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Colle
 
     All are node ids: `reached` are the voters whose kernels answer, and `leaders` the leaders that those follow.
     """
-    beyond = set(voters) - set(reached)
-    return not reached or len(beyond) > len(voters) / 2 or not set(leaders) <= set(reached)
+    unreached = set(voters) - set(reached)
+    return not reached or len(unreached) > len(voters) / 2 or not set(leaders) <= set(reached)
 
 
 class Failsafe:
@@ -42,7 +42,8 @@ class Failsafe:
         self._address_of = address_of
         self._sockets = sockets
         self._leader_of = leader_of
-        self._leaders: dict[str, str] = {}  # by voter: its last answer counts while it is too slow for another
+        # voter id -> the leader it last named; used while it is too slow to answer again
+        self._leaders: dict[str, str] = {}
 
     def forget(self) -> None:
         """Forgets the voters' answers, because the leader answers again."""

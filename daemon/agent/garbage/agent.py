@@ -34,7 +34,7 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 2.0  # of disk usage, while a file system could fill up soon
+POLL_INTERVAL_S = 2.0  # between polls of disk usage, while a file system could fill up soon
 FIRST_ROUND_S = 60.0
 ROUND_S = 3600.0  # between collections by age
 NO_PROGRESS_WAIT_S = 10.0  # before a file system that stays full is scanned again; doubled each time
@@ -42,7 +42,7 @@ NO_PROGRESS_WAIT_S_MAX = 900.0
 SAVE_S = 600.0
 ITEMS_LISTED_MAX = 1_000
 FAILURES_MAX = 20
-ALWAYS_ASKED = frozenset({"partial", "unpacked", "upload"})
+ALWAYS_ASKED = frozenset({"partial", "unpacked", "upload"})  # kinds that every manual collection removes
 Failures = (RuntimeFailure, StorageFailure, OSError, Refused)
 
 
@@ -80,7 +80,7 @@ class GarbageCollector:
         self._images = images
         self._view = view
         self._reports = reports
-        self._room = images.room
+        self._disk_space = images.room
         self._in_use = tasks.busy_with
         self._settled = tasks.settled
         self._now_unix_ms = now_unix_ms
@@ -89,8 +89,8 @@ class GarbageCollector:
         self._collecting = trio.Lock()
         self.on_volume_pruned: Callable[[], None] = lambda: None
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was needed last, or seen first
-        self._short: dict[int, str] = {}  # file systems that stay full -> why
-        self._seen: Sequence[Item] = ()  # by the last scan
+        self._full_reasons: dict[int, str] = {}  # id of a file system that stays full -> the reason
+        self._items: Sequence[Item] = ()  # found by the last scan
         self._freed = metrics.counter("fairway_garbage_freed_bytes_total", "Freed on this host's disks.", ("kind",))
         self._removed = metrics.counter("fairway_garbage_removed_total", "Things that were removed.", ("kind",))
 
@@ -103,15 +103,15 @@ class GarbageCollector:
         while True:
             steady = False
             try:
-                self._room.folders = await self._observer.image_folders()
-                self._note_needed()
+                self._disk_space.folders = await self._observer.image_folders()
+                self._update_last_used()
                 systems = await self._observer.file_systems()
                 full = any(file_system.used_percent >= self._settings.high_percent for file_system in systems)
                 steady = garbage_plan.stay_below(systems, self._settings.high_percent, ticker.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
                 if full and not self._settled() and now_s >= next_full_s:  # what is needed is not known yet
                     next_full_s = now_s + backoff.delay
-                    self._seen = await self._observer.items(self._need(), self._now_unix_ms())
+                    self._items = await self._observer.items(self._need(), self._now_unix_ms())
                 elif self._settled() and (now_s >= next_round_s or (full and now_s >= next_full_s)):
                     next_round_s = now_s + ROUND_S
                     done = await self._round()
@@ -128,8 +128,8 @@ class GarbageCollector:
 
     def cleanup_advice(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""
-        systems = {item.file_system for item in self._seen}
-        return {system_id: garbage_plan.format_freeing(self._seen, system_id) for system_id in systems}
+        systems = {item.file_system for item in self._items}
+        return {system_id: garbage_plan.format_freeing(self._items, system_id) for system_id in systems}
 
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False
@@ -138,18 +138,18 @@ class GarbageCollector:
         leader has sent its state, and then removes only what is certainly unneeded. Raises Refused."""
         if not self._settled() and not alone:
             raise Refused("it has not heard from a leader yet", Kind.UNAVAILABLE)
-        asked = set(ALWAYS_ASKED)
-        asked |= {kind for kind, wanted in (("log", request.logs), ("volume", request.volumes)) if wanted}
+        requested_kinds = set(ALWAYS_ASKED)
+        requested_kinds |= {kind for kind, wanted in (("log", request.logs), ("volume", request.volumes)) if wanted}
         reply = messages.CollectedGarbage()
         try:
             async with self._collecting:
                 systems = await self._observer.file_systems()
-                _, planned = await self._plan_removals(systems, asked)
+                _, plan = await self._plan_removals(systems, requested_kinds)
                 if request.plan_only:
-                    reply.removed.extend(_space_item(removal.item, removal) for removal in planned.removals)
-                    reply.freed_bytes = sum(removal.frees_bytes for removal in planned.removals)
+                    reply.removed.extend(_space_item(removal.item, removal) for removal in plan.removals)
+                    reply.freed_bytes = sum(removal.frees_bytes for removal in plan.removals)
                 else:
-                    await self._execute(planned, systems, reply)
+                    await self._execute(plan, systems, reply)
         except Failures as error:
             raise Refused(str(error), Kind.NOT_POSSIBLE) from error
         return reply
@@ -158,8 +158,8 @@ class GarbageCollector:
         """Returns what uses the space on the disks. Raises Refused."""
         try:
             systems = await self._observer.file_systems()
-            self._note_needed()
-            items = self._seen = await self._observer.items(self._need(), self._now_unix_ms())
+            self._update_last_used()
+            items = self._items = await self._observer.items(self._need(), self._now_unix_ms())
         except Failures as error:
             raise Refused(str(error), Kind.NOT_POSSIBLE) from error
         settings = self._settings
@@ -182,58 +182,60 @@ class GarbageCollector:
 
     def _need(self) -> Need:
         view = self._view
-        own = self._node_id
+        node_id = self._node_id
         nodes = self._hosts_up()
         digests = {image.manifest_digest for image in view.images}
-        spare = {digest for digest in digests if items_plan.others_that_keep(view.images, nodes, digest, own)}
+        spare = {digest for digest in digests if items_plan.others_that_keep(view.images, nodes, digest, node_id)}
         return Need(self._images.needed(), spare, self._unused_unix_ms, self._in_use, self._settled(), view.images)
 
     def _hosts_up(self) -> set[str]:
         return {node.meta.id for node in self._view.nodes if node.state != objects.NODE_STATE_DOWN}
 
-    def _note_needed(self) -> None:
+    def _update_last_used(self) -> None:
         now = self._now_unix_ms()
         for digest in self._images.needed():
             self._unused_unix_ms[digest] = now
         for image in self._view.images:
             self._unused_unix_ms.setdefault(image.manifest_digest, now)
         if self._view.complete:
-            known = {image.manifest_digest for image in self._view.images} | self._images.needed()
-            self._unused_unix_ms = {item_id: at for item_id, at in self._unused_unix_ms.items() if item_id in known}
-            self._room.given_up &= known
+            digests = {image.manifest_digest for image in self._view.images} | self._images.needed()
+            self._unused_unix_ms = {
+                item_id: unix_ms for item_id, unix_ms in self._unused_unix_ms.items() if item_id in digests
+            }
+            self._disk_space.given_up &= digests
 
     async def _plan_removals(
-        self, systems: Sequence[FileSystem], asked: Collection[str]
+        self, systems: Sequence[FileSystem], requested_kinds: Collection[str]
     ) -> tuple[list[Item], GarbagePlan]:
         now = self._now_unix_ms()
-        self._note_needed()
-        items = self._seen = await self._observer.items(self._need(), now)
+        self._update_last_used()
+        items = self._items = await self._observer.items(self._need(), now)
         settings = self._settings
-        planned = garbage_plan.plan(systems, items, now, settings.high_percent, settings.low_percent, asked)
-        return items, planned
+        plan = garbage_plan.plan(systems, items, now, settings.high_percent, settings.low_percent, requested_kinds)
+        return items, plan
 
     async def _round(self) -> bool:
         """Collects once, and returns whether all file systems are now below the high watermark."""
         async with self._collecting:
             systems = await self._observer.file_systems()
-            items, planned = await self._plan_removals(systems, ())
-            await self._execute(planned, systems, messages.CollectedGarbage())
+            items, plan = await self._plan_removals(systems, ())
+            await self._execute(plan, systems, messages.CollectedGarbage())
             after = await self._observer.file_systems()
         full = [file_system for file_system in after if file_system.used_percent >= self._settings.high_percent]
-        self._short = {
+        self._full_reasons = {
             file_system.id: garbage_plan.format_retention_reasons(items, file_system.id) or "nothing on it is Fairway's"
             for file_system in full
         }
         return not full
 
     async def _execute(
-        self, planned: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
+        self, plan: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
     ) -> None:
         before = {file_system.id: file_system for file_system in systems}
-        for going in planned.removals:
-            item = going.item
-            now = before.get(item.file_system)
-            if going.why == "disk" and now is not None and now.used_percent <= self._settings.low_percent:
+        for removal in plan.removals:
+            item = removal.item
+            current = before.get(item.file_system)
+            if removal.why == "disk" and current is not None and current.used_percent <= self._settings.low_percent:
                 continue  # earlier removals freed more than estimated
             try:
                 removed = await self._remove(item)
@@ -248,11 +250,11 @@ class GarbageCollector:
                 continue
             after = {file_system.id: file_system for file_system in await self._observer.file_systems()}
             before = after
-            self._freed.add(item.kind, amount=going.frees_bytes)
+            self._freed.add(item.kind, amount=removal.frees_bytes)
             self._removed.add(item.kind)
-            reply.freed_bytes += going.frees_bytes
-            reply.removed.append(_space_item(item, going))
-            logger.info("freed %d KiB: %s %s (%s)", going.frees_bytes >> 10, item.kind, item.name, _WHY[going.why])
+            reply.freed_bytes += removal.frees_bytes
+            reply.removed.append(_space_item(item, removal))
+            logger.info("freed %d KiB: %s %s (%s)", removal.frees_bytes >> 10, item.kind, item.name, _WHY[removal.why])
 
     async def _remove(self, item: Item) -> bool:
         """Removes an item, or returns False if it is needed again."""
@@ -281,7 +283,7 @@ class GarbageCollector:
     def _report(self, systems: Sequence[FileSystem]) -> None:
         high = self._settings.high_percent
         full = {file_system.id: file_system for file_system in systems if file_system.used_percent >= high}
-        self._short = {system_id: why for system_id, why in self._short.items() if system_id in full}
+        self._full_reasons = {system_id: why for system_id, why in self._full_reasons.items() if system_id in full}
         self._reports.conditions(
             CONDITION,
             [
@@ -291,7 +293,7 @@ class GarbageCollector:
                         f"{full[system_id].path}: more than {high} % is used, and nothing more can be freed ({why})"
                     ),
                 )
-                for system_id, why in sorted(self._short.items())
+                for system_id, why in sorted(self._full_reasons.items())
             ],
         )
 
@@ -301,8 +303,8 @@ class GarbageCollector:
 
     def _load(self) -> None:
         try:
-            found = json.loads(self._path.read_text())
-            self._unused_unix_ms.update((str(key), int(value)) for key, value in found.items())
+            last_used = json.loads(self._path.read_text())
+            self._unused_unix_ms.update((str(key), int(value)) for key, value in last_used.items())
         except FileNotFoundError:
             return
         except (OSError, ValueError, AttributeError, TypeError) as error:
@@ -319,7 +321,7 @@ _WHY: Mapping[str, str] = {
 }
 
 
-def _space_item(item: Item, going: Removal | None = None) -> messages.SpaceItem:
+def _space_item(item: Item, removal: Removal | None = None) -> messages.SpaceItem:
     return messages.SpaceItem(
         kind=item.kind,
         id=item.id,
@@ -327,18 +329,18 @@ def _space_item(item: Item, going: Removal | None = None) -> messages.SpaceItem:
         size_bytes=item.size_bytes,
         needed_by=item.needed_by,
         unused_unix_ms=0 if item.needed_by else item.unused_unix_ms,
-        why=going.why if going is not None else "",
-        frees_bytes=going.frees_bytes if going is not None else 0,
+        why=removal.why if removal is not None else "",
+        frees_bytes=removal.frees_bytes if removal is not None else 0,
     )
 
 
 def _kinds(items: Sequence[Item]) -> list[messages.SpaceKind]:
     reclaimable = garbage_plan.reclaimable_bytes(items)
-    found = []
+    summaries = []
     for kind in garbage_plan.ORDER:
         of_kind = [item for item in items if item.kind == kind]
         parts = {(item.file_system, part): size for item in of_kind for part, size in item.parts.items()}
-        found.append(
+        summaries.append(
             messages.SpaceKind(
                 kind=kind,
                 count=len(of_kind),
@@ -347,4 +349,4 @@ def _kinds(items: Sequence[Item]) -> list[messages.SpaceKind]:
                 reclaimable_bytes=reclaimable.get(kind, 0),
             )
         )
-    return found
+    return summaries

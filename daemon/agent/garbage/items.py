@@ -13,11 +13,11 @@ from proto.formats.shipped_files import is_project_files
 from runtime.images.space import ImageSpace
 from storage.volumes import LocalVolume
 
-COPIES_KEPT = 2  # of an image, on other hosts, before this one evicts it
-PARTIAL_KEPT_MS = 6 * 3_600_000  # whole layers of a pull that failed, for its next try
-UPLOAD_KEPT_MS = 6 * 3_600_000  # an archive that was being loaded when the daemon ended
+COPIES_KEPT = 2  # copies of an image that other hosts must have before this one evicts it
+PARTIAL_KEPT_MS = 6 * 3_600_000  # how long the complete layers of a failed pull are kept for a retry
+UPLOAD_KEPT_MS = 6 * 3_600_000  # how long an archive is kept that was being loaded when the daemon ended
 DAY_MS = 86_400_000
-UNCHANGED_KEPT_MS = DAY_MS  # sooner where the disk fills
+UNCHANGED_KEPT_MS = DAY_MS  # for an unused volume that has only its initial data; less if the disk fills
 UNSURE = "the leader has not yet said what is needed"
 LOOSE = "loose"  # an item's id
 CONTAINERS = "containers"  # an item's id
@@ -43,28 +43,28 @@ def image_items(
 ) -> list[Item]:
     """Returns the items of the image store. `needed` has the digests that tasks here use, and is complete if `sure`.
     `spare` has those that other hosts keep. `known` has the cluster's images, which name their tenants."""
-    found = []
+    items = []
     labels = {image.manifest_digest: _label(image) for image in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
         since = unused_unix_ms.get(image.digest, image.came_unix_ms)
         name = labels.get(image.digest) or image.names[0]
-        by_tasks = "needed by a task on this host" if image.digest in needed else "" if sure else UNSURE
-        alone = "" if image.digest in spare else "fewer than two other hosts have a copy"
+        task_reason = "needed by a task on this host" if image.digest in needed else "" if sure else UNSURE
+        copy_reason = "" if image.digest in spare else "fewer than two other hosts have a copy"
         if is_project_files(name):
-            alone = "voters keep the files of all projects"
-        held = by_tasks or alone
-        found.append(Item("image", image.digest, name, file_system, image.blobs, held, since, by_hand=False))
+            copy_reason = "voters keep the files of all projects"
+        needed_by = task_reason or copy_reason
+        items.append(Item("image", image.digest, name, file_system, image.blobs, needed_by, since, by_hand=False))
         if image.snapshots:
-            found.append(Item("unpacked", image.digest, name, file_system, image.snapshots, by_tasks, since))
+            items.append(Item("unpacked", image.digest, name, file_system, image.snapshots, task_reason, since))
     if space.containers:
-        held = "in use by containers"
-        found.append(Item("unpacked", CONTAINERS, "layers of containers", file_system, space.containers, held))
+        needed_by = "in use by containers"
+        items.append(Item("unpacked", CONTAINERS, "layers of containers", file_system, space.containers, needed_by))
     if space.loose or space.idle_leases:
-        held = "an image is being pulled or loaded" if space.writing else ""
+        needed_by = "an image is being pulled or loaded" if space.writing else ""
         since = space.loose_since_unix_ms
         name = "layers of no image"
-        found.append(Item("partial", LOOSE, name, file_system, space.loose, held, since, PARTIAL_KEPT_MS))
-    return found
+        items.append(Item("partial", LOOSE, name, file_system, space.loose, needed_by, since, PARTIAL_KEPT_MS))
+    return items
 
 
 def _label(image: objects.Image) -> str:
@@ -75,13 +75,13 @@ def log_items(
     logs: Iterable[Folder], file_system: int, in_use: Callable[[str], bool], keep_days: int, sure: bool
 ) -> list[Item]:
     """Returns an item for each log. Logs are named after their tasks."""
-    found = []
+    items = []
     keep_ms = keep_days * DAY_MS if keep_days else None
     for log in logs:
-        held = "the task is running" if in_use(log.id) else "" if sure else UNSURE
+        needed_by = "the task is running" if in_use(log.id) else "" if sure else UNSURE
         parts = {f"log/{log.id}": log.size_bytes}
-        found.append(Item("log", log.id, log.id, file_system, parts, held, log.changed_unix_ms, keep_ms))
-    return found
+        items.append(Item("log", log.id, log.id, file_system, parts, needed_by, log.changed_unix_ms, keep_ms))
+    return items
 
 
 def volume_items(
@@ -94,50 +94,52 @@ def volume_items(
     trashed: Collection[str] = (),
 ) -> list[Item]:
     """Returns an item for each volume. A named volume unknown to the cluster is removed only on request: a restored
-    backup may predate it. `unchanged` volumes are exempt: they have only their initial data, as another host now
-    does."""
-    found = []
+    backup may predate it. `unchanged` volumes are exempt: they have only their initial data, which another host now
+    has too."""
+    items = []
     for volume, folder in volumes:
         parts = {f"volume/{volume.id}": folder.size_bytes}
         since = folder.changed_unix_ms
         keep_ms = None
-        by_itself = False
+        disposable = False
         name = f"{volume.app}/{volume.name}" if volume.name else f"anonymous, of task {volume.task_id}"
-        held = "" if sure else UNSURE
+        needed_by = "" if sure else UNSURE
         if volume.id in trashed:
-            held = "in the trash; see `fairway trash ls`"
+            needed_by = "in the trash; see `fairway trash ls`"
         elif volume.task_id:
-            held = "in use by a task" if in_use(volume.task_id) else "anonymous volumes stay with their service"
+            needed_by = "in use by a task" if in_use(volume.task_id) else "anonymous volumes stay with their service"
         elif volume.id in known:
-            held = "named volumes stay until `fairway volume rm`"
+            needed_by = "named volumes stay until `fairway volume rm`"
         elif volume.id in unchanged:
             keep_ms = UNCHANGED_KEPT_MS
-            by_itself = True
-        found.append(
+            disposable = True
+        items.append(
             Item(
                 "volume",
                 volume.id,
                 name,
                 file_system,
                 parts,
-                held,
+                needed_by,
                 since,
                 keep_ms,
-                by_pressure=by_itself,
-                to_trash=not by_itself,
+                by_pressure=disposable,
+                to_trash=not disposable,
             )
         )
-    return found
+    return items
 
 
 def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) -> list[Item]:
     """Returns an item for each archive of `image load`. A recent one may still be loading, and is kept."""
-    found = []
+    items = []
     for file in files:
-        held = "a load may still be running" if now_unix_ms - file.changed_unix_ms < UPLOAD_KEPT_MS else ""
+        needed_by = "a load may still be running" if now_unix_ms - file.changed_unix_ms < UPLOAD_KEPT_MS else ""
         parts = {f"upload/{file.id}": file.size_bytes}
-        found.append(Item("upload", file.id, file.id, file_system, parts, held, file.changed_unix_ms, UPLOAD_KEPT_MS))
-    return found
+        items.append(
+            Item("upload", file.id, file.id, file_system, parts, needed_by, file.changed_unix_ms, UPLOAD_KEPT_MS)
+        )
+    return items
 
 
 def retaining_hosts(digest: str, holders: Iterable[str]) -> list[str]:
@@ -149,9 +151,12 @@ def retaining_hosts(digest: str, holders: Iterable[str]) -> list[str]:
 
 def others_that_keep(images: Sequence[objects.Image], nodes: Collection[str], digest: str, own: str) -> list[str]:
     """Returns the hosts that keep an image in this host's place; none if this host must keep it or the cluster lacks
-    it. Project files are never evicted for space: daemon/agent/project_file_access.py decides who keeps them."""
+    it. `own` is this host's id.
+
+    Project files are never evicted for space: daemon/agent/project_file_access.py decides who keeps them.
+    """
     if any(image.manifest_digest == digest and is_project_files(image.meta.name) for image in images):
         return []
-    held_by = {node for image in images if image.manifest_digest == digest for node in image.node_ids if node in nodes}
-    found = retaining_hosts(digest, held_by)
-    return found if len(found) == COPIES_KEPT and own not in found else []
+    holders = {node for image in images if image.manifest_digest == digest for node in image.node_ids if node in nodes}
+    keepers = retaining_hosts(digest, holders)
+    return keepers if len(keepers) == COPIES_KEPT and own not in keepers else []

@@ -34,11 +34,11 @@ class Need:
     """Describes what this host needs, as far as its agent knows."""
 
     digests: Collection[str]  # of images that tasks here use
-    spare: Collection[str]  # of images that others keep
+    spare: Collection[str]  # digests of the images that other hosts keep
     unused_unix_ms: Mapping[str, int]  # digest -> when one was needed last
     in_use: Callable[[str], bool]  # whether this host is busy with a task
-    sure: bool  # confirmed by a leader since the daemon started
-    images: Sequence[objects.Image] = ()  # of the cluster
+    sure: bool  # whether a leader has confirmed all this since the daemon started
+    images: Sequence[objects.Image] = ()  # all images of the cluster
 
 
 class Observer:
@@ -60,7 +60,9 @@ class Observer:
 
     async def file_systems(self) -> list[FileSystem]:
         """Returns each file system that holds Fairway's data, once."""
-        return await trio.to_thread.run_sync(_file_systems, self._system, self._places(await self.image_folders()))
+        return await trio.to_thread.run_sync(
+            _file_systems, self._system, self._data_folders(await self.image_folders())
+        )
 
     async def items(self, need: Need, now_unix_ms: int) -> list[Item]:
         """Lists the items on this host's disks. Raises RuntimeFailure, OSError, StorageFailure."""
@@ -69,33 +71,33 @@ class Observer:
         logs = config.logs.folder
         volumes = config.storage.volumes_folder
         state = config.host.state_folder
-        found: list[Item] = []
+        items: list[Item] = []
         if images:
             space = await self._runtime.spaces.look()
             device = await trio.to_thread.run_sync(_device, images[0])
-            found += items_plan.image_items(
+            items += items_plan.image_items(
                 space, device, need.digests, need.spare, need.unused_unix_ms, need.sure, need.images
             )
-        counted = _Count()
-        logged = await trio.to_thread.run_sync(_folders, logs, counted)
+        counter = _EntryCounter()
+        log_folders = await trio.to_thread.run_sync(_folders, logs, counter)
         keep_days = config.garbage.log_keep_days
-        found += items_plan.log_items(logged, _device(logs), need.in_use, keep_days, need.sure)
-        listed = await self._volumes.list()
-        folders = {folder.id: folder for folder in await trio.to_thread.run_sync(_folders, volumes, counted)}
-        known = self._view.kept_volumes(listed)
-        pairs = [(volume, folders[volume.id]) for volume in listed if volume.id in folders]
-        left = [volume.id for volume in listed if not volume.task_id and volume.id not in known]
-        unchanged = await self._volumes.unchanged(left) if left else ()
+        items += items_plan.log_items(log_folders, _device(logs), need.in_use, keep_days, need.sure)
+        local_volumes = await self._volumes.list()
+        folders = {folder.id: folder for folder in await trio.to_thread.run_sync(_folders, volumes, counter)}
+        known_ids = self._view.kept_volumes(local_volumes)
+        pairs = [(volume, folders[volume.id]) for volume in local_volumes if volume.id in folders]
+        unknown_ids = [volume.id for volume in local_volumes if not volume.task_id and volume.id not in known_ids]
+        unchanged = await self._volumes.unchanged(unknown_ids) if unknown_ids else ()
         trashed = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
         trashed |= await trio.to_thread.run_sync(
-            lambda: {volume_id for volume_id in left if pool_note(volumes / volume_id)}
+            lambda: {volume_id for volume_id in unknown_ids if pool_note(volumes / volume_id)}
         )
-        found += items_plan.volume_items(pairs, _device(volumes), known, need.in_use, need.sure, unchanged, trashed)
+        items += items_plan.volume_items(pairs, _device(volumes), known_ids, need.in_use, need.sure, unchanged, trashed)
         uploads = await trio.to_thread.run_sync(_uploads, state / INCOMING)
-        found += items_plan.upload_items(uploads, _device(state), now_unix_ms)
-        return found
+        items += items_plan.upload_items(uploads, _device(state), now_unix_ms)
+        return items
 
-    def _places(self, images: Iterable[Path]) -> list[tuple[Path, str]]:
+    def _data_folders(self, images: Iterable[Path]) -> list[tuple[Path, str]]:
         config = self._config
         return [
             *((folder, "images") for folder in images),
@@ -105,7 +107,7 @@ class Observer:
         ]
 
 
-class _Count:
+class _EntryCounter:
     """Counts the directory entries scanned."""
 
     def __init__(self) -> None:
@@ -122,64 +124,64 @@ def _device(path: Path) -> int:
     return 0
 
 
-def _file_systems(system: System, places: Iterable[tuple[Path, str]]) -> list[FileSystem]:
-    held: dict[int, list[str]] = {}
+def _file_systems(system: System, data_folders: Iterable[tuple[Path, str]]) -> list[FileSystem]:
+    contents: dict[int, list[str]] = {}
     paths: dict[int, Path] = {}
-    for path, what in places:
+    for path, content in data_folders:
         device = _device(path)
         if path.exists():
             paths.setdefault(device, path)
-            held.setdefault(device, []).append(what)
-    found = []
+            contents.setdefault(device, []).append(content)
+    file_systems = []
     for device, path in paths.items():
         status = system.statvfs(path)
-        used, whole = used_and_total_bytes(status)
-        holds = tuple(dict.fromkeys(held[device]))
+        used, total = used_and_total_bytes(status)
+        holds = tuple(dict.fromkeys(contents[device]))
         inodes_used = status.f_files - status.f_ffree
-        found.append(FileSystem(device, str(path), holds, used, whole, inodes_used, status.f_files))
-    return found
+        file_systems.append(FileSystem(device, str(path), holds, used, total, inodes_used, status.f_files))
+    return file_systems
 
 
-def _folders(parent: Path, counted: _Count) -> list[Folder]:
+def _folders(parent: Path, counter: _EntryCounter) -> list[Folder]:
     """Measures the subfolders named by Fairway ids. An anonymous volume's name is its task's id plus a suffix."""
     try:
         entries = [entry for entry in os.scandir(parent) if is_id(entry.name.partition("-")[0])]
     except FileNotFoundError:
         return []
-    found = []
+    folders = []
     for entry in entries:
         size_bytes = 0
         changed_s = 0.0
-        for status in _walk_stats(Path(entry.path), counted):
+        for status in _walk_stats(Path(entry.path), counter):
             size_bytes += status.st_blocks * 512
             changed_s = max(changed_s, status.st_mtime)
-        found.append(Folder(entry.name, size_bytes, int(changed_s * 1000)))
-    return found
+        folders.append(Folder(entry.name, size_bytes, int(changed_s * 1000)))
+    return folders
 
 
-def _walk_stats(folder: Path, counted: _Count) -> Iterator[os.stat_result]:
-    waiting = [folder]
-    while waiting and counted.entries < ENTRIES_MAX:
-        here = waiting.pop()
+def _walk_stats(folder: Path, counter: _EntryCounter) -> Iterator[os.stat_result]:
+    pending = [folder]
+    while pending and counter.entries < ENTRIES_MAX:
+        directory = pending.pop()
         try:
-            yield here.lstat()
-            with os.scandir(here) as entries:
+            yield directory.lstat()
+            with os.scandir(directory) as entries:
                 for entry in entries:
-                    counted.entries += 1
+                    counter.entries += 1
                     if entry.is_dir(follow_symlinks=False):
-                        waiting.append(Path(entry.path))
+                        pending.append(Path(entry.path))
                     else:
                         yield entry.stat(follow_symlinks=False)
         except OSError:
-            continue  # gone meanwhile
+            continue  # removed during the scan
 
 
 def _uploads(folder: Path) -> list[Folder]:
-    found = []
+    uploads = []
     for path in folder.glob(UPLOADS):
         try:
             status = path.lstat()
         except OSError:
             continue
-        found.append(Folder(path.name, status.st_blocks * 512, int(status.st_mtime * 1000)))
-    return found
+        uploads.append(Folder(path.name, status.st_blocks * 512, int(status.st_mtime * 1000)))
+    return uploads

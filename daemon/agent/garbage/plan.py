@@ -28,9 +28,9 @@ class FileSystem:
     path: str
     holds: tuple[str, ...]
     used_bytes: int
-    size_bytes: int  # used, and what is free for programs without privileges: as df(1) counts
+    size_bytes: int  # used plus available to unprivileged programs, as df(1) counts
     inodes_used: int = 0
-    inodes: int = 0  # 0: it does not count them
+    inodes: int = 0  # 0 if the file system does not count inodes
 
     @property
     def used_percent(self) -> float:
@@ -41,7 +41,11 @@ class FileSystem:
 
 @dataclass(frozen=True)
 class Item:
-    """Describes something that uses disk space. A shared part is freed only when all of its items are removed."""
+    """Describes something that uses disk space.
+
+    It consists of `parts`, such as the layers of an image. A part that several items share is freed only when all of
+    them are removed.
+    """
 
     kind: str  # "image", "unpacked", "partial", "log", "volume", "upload"
     id: str
@@ -49,11 +53,11 @@ class Item:
     file_system: int
     parts: Mapping[str, int]  # name, unique on the file system -> bytes
     needed_by: str = ""  # why it must be kept; empty: it is removable
-    unused_unix_ms: int = 0  # since when nobody needs it
-    keep_ms: int | None = None  # removed when unused for this long; None: not for its age alone
+    unused_unix_ms: int = 0  # when it was last needed
+    keep_ms: int | None = None  # removed when unused for this long; None: never removed for its age alone
     by_hand: bool = True  # removed when an operator prunes its kind
     by_pressure: bool = True  # removed at the high watermark
-    to_trash: bool = False  # so its removal frees nothing yet
+    to_trash: bool = False  # it moves to the trash, so its removal frees nothing yet
 
     @property
     def size_bytes(self) -> int:
@@ -86,48 +90,48 @@ def plan(
     """Plans the removals. `asked` names the kinds whose unneeded items an operator wants removed."""
     holders = Counter((item.file_system, part) for item in items for part in item.parts)
     needed = {(item.file_system, part) for item in items if item.needed_by for part in item.parts}
-    gone: set[tuple[str, str]] = set()
+    removed: set[tuple[str, str]] = set()
     removals: list[Removal] = []
     freed: Counter[int] = Counter()
 
-    def take(item: Item, why: str) -> None:
-        frees = 0
+    def add_removal(item: Item, why: str) -> None:
+        frees_bytes = 0
         for part, size_bytes in item.parts.items():
             holders[item.file_system, part] -= 1
             if not holders[item.file_system, part] and not item.to_trash:
-                frees += size_bytes
-        gone.add((item.kind, item.id))
-        removals.append(Removal(item, why, frees))
-        freed[item.file_system] += frees
+                frees_bytes += size_bytes
+        removed.add((item.kind, item.id))
+        removals.append(Removal(item, why, frees_bytes))
+        freed[item.file_system] += frees_bytes
 
     def frees_nothing(item: Item) -> bool:
         return bool(item.parts) and all((item.file_system, part) in needed for part in item.parts)
 
-    free = sorted(
+    removable = sorted(
         (item for item in items if not item.needed_by and not frees_nothing(item)),
         key=lambda i: (i.unused_unix_ms, ORDER.index(i.kind), i.id),
     )
-    for item in free:
+    for item in removable:
         if item.by_hand and item.kind in asked:
-            take(item, "asked")
+            add_removal(item, "asked")
         elif item.keep_ms is not None and now_unix_ms - item.unused_unix_ms >= item.keep_ms:
-            take(item, "age")
-    short: dict[int, int] = {}
+            add_removal(item, "age")
+    shortfall: dict[int, int] = {}
     for file_system in file_systems:
         if file_system.used_percent < high_percent:
             continue
         goal_bytes = _goal_bytes(file_system, low_percent)
-        for item in free:
+        for item in removable:
             if freed[file_system.id] >= goal_bytes:
                 break
             unused_ms = now_unix_ms - item.unused_unix_ms
             if item.file_system != file_system.id or not item.by_pressure or unused_ms < PRESSURE_UNUSED_MS_MIN:
                 continue
-            if (item.kind, item.id) not in gone:
-                take(item, "disk")
+            if (item.kind, item.id) not in removed:
+                add_removal(item, "disk")
         if freed[file_system.id] < goal_bytes:
-            short[file_system.id] = goal_bytes - freed[file_system.id]
-    return GarbagePlan(removals, short)
+            shortfall[file_system.id] = goal_bytes - freed[file_system.id]
+    return GarbagePlan(removals, shortfall)
 
 
 def _goal_bytes(file_system: FileSystem, low_percent: int) -> int:
@@ -159,30 +163,32 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
 def format_freeing(items: Iterable[Item], file_system: int) -> str:
     """Returns advice on freeing space: the largest removable items, or else the largest needed ones. It is empty if
     Fairway has nothing on the file system."""
-    here = [item for item in items if item.file_system == file_system and item.size_bytes]
-    free = [item for item in here if not item.needed_by and item.by_hand]
-    if free:
-        kinds = {item.kind for item in free}
+    stored = [item for item in items if item.file_system == file_system and item.size_bytes]
+    removable = [item for item in stored if not item.needed_by and item.by_hand]
+    if removable:
+        kinds = {item.kind for item in removable}
         options = "".join(f" --{kind}s" for kind in ("log", "volume") if kind in kinds)
-        return f"`fairway prune{options}` on this host frees room. The largest that may go: {_largest(free)}"
-    if here:
-        return f"all that Fairway has there is needed, most of it by {_largest(here)}; give it a larger disk"
+        return f"`fairway prune{options}` on this host frees room. The largest that may go: {_largest(removable)}"
+    if stored:
+        return f"all that Fairway has there is needed, most of it by {_largest(stored)}; give it a larger disk"
     return ""
 
 
 def _largest(items: Iterable[Item]) -> str:
-    most = sorted(items, key=lambda item: (-item.size_bytes, item.name))
-    summary = ", ".join(f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in most[:ITEMS_NAMED_MAX])
-    return summary + (f" and {len(most) - ITEMS_NAMED_MAX} more" if len(most) > ITEMS_NAMED_MAX else "")
+    by_size = sorted(items, key=lambda item: (-item.size_bytes, item.name))
+    summary = ", ".join(
+        f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in by_size[:ITEMS_NAMED_MAX]
+    )
+    return summary + (f" and {len(by_size) - ITEMS_NAMED_MAX} more" if len(by_size) > ITEMS_NAMED_MAX else "")
 
 
 def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
     """Explains why no more can be freed: the reasons that retain the most bytes, without numbers that change."""
-    kept: Counter[str] = Counter()
+    bytes_by_reason: Counter[str] = Counter()
     for item in items:
         if item.file_system == file_system and item.needed_by:
-            kept[f"{item.kind}s: {item.needed_by}"] += item.size_bytes
-    return "; ".join(sorted(reason for reason, _ in kept.most_common(ITEMS_NAMED_MAX)))
+            bytes_by_reason[f"{item.kind}s: {item.needed_by}"] += item.size_bytes
+    return "; ".join(sorted(reason for reason, _ in bytes_by_reason.most_common(ITEMS_NAMED_MAX)))
 
 
 def stay_below(systems: Iterable[FileSystem], percent: float, seconds: float) -> bool:

@@ -12,7 +12,10 @@ from storage.volumes import LocalVolumes
 
 
 async def prune_volume(volumes: LocalVolumes, view: HostView, volume_id: str) -> None:
-    """Moves the folder to the trash, unless it has no data or a project has all its files."""
+    """Moves the folder to the trash.
+
+    Deletes it instead if there is no trash, or if it is empty or still has only its initial data.
+    """
     folder = volumes.path(volume_id).parent
     can_keep = view.has_trash and await trio.to_thread.run_sync(has_content, folder)
     if not can_keep or await volumes.unchanged([volume_id]):

@@ -44,9 +44,9 @@ RETRY_S_MIN = 0.5
 RETRY_S_MAX = 30.0
 ENSURE_TRIES_MAX = 3
 LAYERS_AT_ONCE_MAX = 4
-OFFERED_AT_ONCE_MAX = 2  # layers
-OFFERED_KEPT_S = 120.0  # after the last one, for the rest of the image
-NEEDED_AT_ONCE_MAX = 2  # images
+OFFERED_AT_ONCE_MAX = 2  # offered layers that are fetched in parallel
+OFFERED_KEPT_S = 120.0  # how long offered layers are kept after the last one, until the whole image is here
+NEEDED_AT_ONCE_MAX = 2  # images that are fetched in parallel for waiting tasks
 UNKNOWN_KEPT_S = 60.0  # before an image that the cluster does not have is removed
 POLL_INTERVAL_S = 30.0
 PROGRESS_POLL_S = 0.5
@@ -73,15 +73,15 @@ class ImageAgent:
         self._peers = peers
         self._reports = reports
         self._node_id = node_id
-        self._ensuring: dict[str, trio.Lock] = {}  # one for each image that was ever needed here
-        self._ready: set[str] = set()  # unpacked here, as far as is known
+        self._ensure_locks: dict[str, trio.Lock] = {}  # one for each image that was ever needed here
+        self._ready: set[str] = set()  # digests of the images that are known to be unpacked here
         self._unknown_since_s: dict[str, float] = {}
-        self._held: list[str] = []  # at the last report
+        self._local_digests: list[str] = []  # digests of the local images, as of the last report
         self._reported = trio.lowlevel.ParkingLot()
         self._wake = trio.Event()
         self._prefetch_digests: set[str] | None = None  # digests to fetch before a task needs them; None: all
-        self._fetching: dict[str, trio.Lock] = {}  # by digest
-        self._fetched: dict[str, tuple[int, int]] = {}  # by digest, during a fetch: bytes so far, and of the image
+        self._fetch_locks: dict[str, trio.Lock] = {}  # by digest
+        self._fetch_progress: dict[str, tuple[int, int]] = {}  # digest -> (bytes fetched, total bytes), during a fetch
         self._names: set[tuple[str, str]] = set()  # id and digest of the view's images at the last pass
         self._prefetch_lock = trio.Lock()  # one image at a time: they share the link and the disk
         self._needed_slots = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # needed images do not queue behind prefetches
@@ -144,18 +144,23 @@ class ImageAgent:
         return complete
 
     async def _report(self) -> None:
-        held = sorted({image.manifest_digest for image in await self._images.list()})
-        self._reports.images(held)
-        self._held = held
+        digests = sorted({image.manifest_digest for image in await self._images.list()})
+        self._reports.images(digests)
+        self._local_digests = digests
         self._reported.unpark_all()
 
     def _report_new_names(self) -> None:
-        """Repeats the report if content that was already here has been loaded again, and lists only that host."""
-        known = self._names
+        """Repeats the report if an image that was already here has been loaded again elsewhere.
+
+        The new record of the image lists only the host that loaded it.
+        """
+        old_names = self._names
         self._names = {(image.meta.id, image.manifest_digest) for image in self._view.images}
-        new = (image for image in self._view.images if (image.meta.id, image.manifest_digest) not in known)
-        if any(image.manifest_digest in self._held and self._node_id not in image.node_ids for image in new):
-            self._reports.images(self._held, again=True)
+        new_images = (image for image in self._view.images if (image.meta.id, image.manifest_digest) not in old_names)
+        if any(
+            image.manifest_digest in self._local_digests and self._node_id not in image.node_ids for image in new_images
+        ):
+            self._reports.images(self._local_digests, again=True)
 
     async def take_offered(self, sender_id: str, receive: Receive) -> None:
         """Fetches the layers that the leader offers during a pull (daemon/workloads/images/offers.py), if there is
@@ -164,7 +169,7 @@ class ImageAgent:
         sender = self._view.node(sender_id)
         if first is None or sender is None or not self.room.has(first.manifest_digest, first.image_size_bytes):
             return
-        seats = trio.Semaphore(OFFERED_AT_ONCE_MAX)
+        slots = trio.Semaphore(OFFERED_AT_ONCE_MAX)
 
         async def take(layer: Blob) -> None:
             try:
@@ -172,40 +177,42 @@ class ImageAgent:
             except RuntimeFailure as error:
                 logger.info("layer %s is not taken in advance: %s", layer.digest, error)
             finally:
-                seats.release()
+                slots.release()
 
         try:
             async with self._images.layers_ahead(partial(blob_from, self._peers, sender)) as store:
                 async with trio.open_nursery() as nursery:
                     offered: OfferedLayer | None = first
                     while offered is not None:
-                        await seats.acquire()
+                        await slots.acquire()
                         nursery.start_soon(take, Blob(offered.digest, offered.size_bytes, ""))
                         offered = await receive()
                 with trio.move_on_after(OFFERED_KEPT_S):
-                    while first.manifest_digest not in self._held:
+                    while first.manifest_digest not in self._local_digests:
                         await self._reported.park()
         except RuntimeFailure as error:
             raise as_refusal(error) from error
 
     async def _remove_unknown(self) -> None:
         nodes = self._view.nodes
-        own = self._node_id
-        kept = (image for image in self._view.images if not project_file_access.kept_by_others(image, nodes, own))
-        wanted = {image.manifest_digest for image in kept} | self.needed()
-        held = await self._images.list()
-        unknown = {image.manifest_digest for image in held} - wanted
+        node_id = self._node_id
+        images_to_keep = (
+            image for image in self._view.images if not project_file_access.kept_by_others(image, nodes, node_id)
+        )
+        wanted = {image.manifest_digest for image in images_to_keep} | self.needed()
+        local_images = await self._images.list()
+        unknown = {image.manifest_digest for image in local_images} - wanted
         now_s = trio.current_time()
         self._unknown_since_s = {digest: self._unknown_since_s.get(digest, now_s) for digest in unknown}
-        for image in {image.manifest_digest: image for image in held}.values():
-            # One that was loaded here a moment ago may not be committed yet.
+        for image in {image.manifest_digest: image for image in local_images}.values():
+            # An image that was loaded here a moment ago may not be committed yet.
             if now_s - self._unknown_since_s.get(image.manifest_digest, now_s) >= UNKNOWN_KEPT_S:
                 await self._remove(image)
 
     async def _remove(self, image: LoadedImage) -> None:
         digest = image.manifest_digest
-        async with self._ensuring.setdefault(digest, trio.Lock()):
-            if digest in self.needed():  # by now
+        async with self._ensure_locks.setdefault(digest, trio.Lock()):
+            if digest in self.needed():  # a task may have come to need it meanwhile
                 return
             logger.info("removing image %s: it is not needed here", image.name)
             self.invalidate(digest)
@@ -214,14 +221,14 @@ class ImageAgent:
 
     async def ensure(self, digest: str, name: str, progress: Callable[[str], None]) -> None:
         """Fetches and unpacks the image if necessary. Raises TaskFailure."""
-        lock = self._ensuring.setdefault(digest, trio.Lock())  # tasks of one image often come together
+        lock = self._ensure_locks.setdefault(digest, trio.Lock())  # tasks of one image often come together
         async with self._reporting_progress(digest, f"image {name}", progress), lock:
             if digest not in self._ready:
                 await self._make_ready(digest, name)
 
     async def ensure_fetched(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
         """Fetches a project's files if necessary, without unpacking them. Raises TaskFailure."""
-        async with self._reporting_progress(digest, name, progress), self._ensuring.setdefault(digest, trio.Lock()):
+        async with self._reporting_progress(digest, name, progress), self._ensure_locks.setdefault(digest, trio.Lock()):
             await self._make_ready(digest, name, unpack=False)
         return next((i for i in self._view.images if i.manifest_digest == digest), objects.Image())
 
@@ -229,28 +236,28 @@ class ImageAgent:
     async def _reporting_progress(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
         """Reports the image's progress, whichever task is doing the work."""
 
-        async def tell() -> None:
+        async def report_progress() -> None:
             while True:
-                progress(self._step(digest, name))
+                progress(self._progress_message(digest, name))
                 await trio.sleep(PROGRESS_POLL_S)
 
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(tell)
+                nursery.start_soon(report_progress)
                 yield
                 nursery.cancel_scope.cancel()
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
 
-    def _step(self, digest: str, name: str) -> str:
-        fetched_bytes, size_bytes = self._fetched.get(digest, (0, 0))
+    def _progress_message(self, digest: str, name: str) -> str:
+        fetched_bytes, size_bytes = self._fetch_progress.get(digest, (0, 0))
         layer = self._images.unpacking(digest)
         if layer is not None:
             return f"unpacking {name}: layer {layer.number} of {layer.count} ({bytes_text(layer.size_bytes)})"
         if size_bytes:
             percent = min(100 * fetched_bytes // size_bytes, 100) // PROGRESS_STEP_PERCENT * PROGRESS_STEP_PERCENT
             return f"fetching {name}: {percent}% of {bytes_text(size_bytes)}"
-        return f"checking {name}" if digest in self._held else f"waits to fetch {name}"
+        return f"checking {name}" if digest in self._local_digests else f"waits to fetch {name}"
 
     async def _make_ready(self, digest: str, name: str, *, unpack: bool = True) -> None:
         failure = "no host holds it"
@@ -276,12 +283,12 @@ class ImageAgent:
     def needed(self) -> set[str]:
         """Returns the digests of the images that this host's tasks use."""
         tasks = self._view.tasks
-        found = {task.image_digest for task in tasks}
-        return found | {digest for task in tasks for digest in extra_digests(task.spec.container)}
+        digests = {task.image_digest for task in tasks}
+        return digests | {digest for task in tasks for digest in extra_digests(task.spec.container)}
 
     async def pack(self, digest: str) -> bool:
         """Removes an image's unpacked layers, or returns False if a task here needs it. Raises RuntimeFailure."""
-        async with self._ensuring.setdefault(digest, trio.Lock()):
+        async with self._ensure_locks.setdefault(digest, trio.Lock()):
             if digest in self.needed():
                 return False
             self.invalidate(digest)
@@ -291,8 +298,8 @@ class ImageAgent:
     async def give_up(self, digest: str, others: Iterable[str]) -> bool:
         """Evicts an image once the hosts in `others` have confirmed that they hold all of it. Returns False if one
         does not, or if a task here needs it. Raises RuntimeFailure."""
-        lock = self._fetching.setdefault(digest, trio.Lock())
-        async with self._ensuring.setdefault(digest, trio.Lock()), lock:
+        lock = self._fetch_locks.setdefault(digest, trio.Lock())
+        async with self._ensure_locks.setdefault(digest, trio.Lock()), lock:
             blobs = await self._images.blobs(digest)
             for other in others:
                 if not await holds(self._view, self._peers, other, blobs):
@@ -306,11 +313,11 @@ class ImageAgent:
             await self._report()
             return True
 
-    async def _fetch(self, image: objects.Image, lane: trio.Lock | trio.Semaphore) -> None:
-        """Fetches an image. Raises RuntimeFailure."""
+    async def _fetch(self, image: objects.Image, limiter: trio.Lock | trio.Semaphore) -> None:
+        """Fetches an image from other hosts, holding `limiter` meanwhile. Raises RuntimeFailure."""
         digest = image.manifest_digest
-        lock = self._fetching.setdefault(digest, trio.Lock())  # as many as there are images
-        async with lane, lock:
+        lock = self._fetch_locks.setdefault(digest, trio.Lock())  # never removed; there is one lock per image
+        async with limiter, lock:
             if await self._images.has(digest):
                 return
             project_files = is_project_files(image.meta.name)
@@ -318,7 +325,7 @@ class ImageAgent:
             if not sources.holders:
                 raise Unavailable("no host that is up holds it; load or pull it again")
             began_s = trio.current_time()
-            self._fetched[digest] = 0, image.size_bytes
+            self._fetch_progress[digest] = 0, image.size_bytes
             try:
                 fetched = await self._images.import_blobs(
                     name_on_hosts(scope_of(image), image.meta.name, digest),
@@ -327,17 +334,17 @@ class ImageAgent:
                     layers_at_once=LAYERS_AT_ONCE_MAX,
                     in_turn=sources.order,
                     keep_part=True,
-                    unpack=lane is self._needed_slots and not project_files,
+                    unpack=limiter is self._needed_slots and not project_files,
                 )
             finally:
-                del self._fetched[digest]
+                del self._fetch_progress[digest]
             await self._report()
-            taken_s = trio.current_time() - began_s
-            logger.info("image %s (%d bytes) fetched in %.1f s", image.meta.name, fetched.size_bytes, taken_s)
+            duration_s = trio.current_time() - began_s
+            logger.info("image %s (%d bytes) fetched in %.1f s", image.meta.name, fetched.size_bytes, duration_s)
 
     async def _read_counted(self, sources: ImageSources, digest: str, blob: str) -> AsyncGenerator[bytes, None]:
         async with contextlib.aclosing(sources.read(blob)) as chunks:
             async for data in chunks:
-                fetched_bytes, size_bytes = self._fetched[digest]
-                self._fetched[digest] = fetched_bytes + len(data), size_bytes
+                fetched_bytes, size_bytes = self._fetch_progress[digest]
+                self._fetch_progress[digest] = fetched_bytes + len(data), size_bytes
                 yield data

@@ -1,5 +1,8 @@
-"""Chooses the hosts to fetch an image's blobs from, and the order: nearest host first, and rarest blob first, so
-that hosts that fetch at the same time can soon serve each other. Pure."""
+"""Chooses the hosts to fetch an image's blobs from, and the order of the blobs. Pure.
+
+The nearest host comes first. So does the rarest blob, so that hosts that fetch at the same time can soon serve each
+other.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +19,17 @@ ZONE_LABEL = "zone"
 def hosts_to_ask(nodes: Iterable[objects.Node], holders: Collection[str], own_id: str) -> list[objects.Node]:
     """Returns the hosts to ask, nearest first: some that hold the whole image, and some that may hold part of it by
     now. Hosts that are down come last, and only if they hold it."""
-    own = next((node for node in nodes if node.meta.id == own_id), objects.Node())
+    local_node = next((node for node in nodes if node.meta.id == own_id), objects.Node())
     others = [node for node in nodes if node.meta.id != own_id and node.api_port]
-    others.sort(key=lambda node: (_down(node), not is_same_zone(own, node), tie_breaker(own_id, node.meta.id)))
-    whole = [node for node in others if node.meta.id in holders]
-    part = [node for node in others if node.meta.id not in holders and not _down(node)]
-    return [*whole[:HOLDERS_ASKED_MAX], *part[:OTHERS_ASKED_MAX]]
+    others.sort(key=lambda node: (_down(node), not is_same_zone(local_node, node), tie_breaker(own_id, node.meta.id)))
+    with_image = [node for node in others if node.meta.id in holders]
+    without_image = [node for node in others if node.meta.id not in holders and not _down(node)]
+    return [*with_image[:HOLDERS_ASKED_MAX], *without_image[:OTHERS_ASKED_MAX]]
 
 
-def is_same_zone(own: objects.Node, other: objects.Node) -> bool:
+def is_same_zone(node: objects.Node, other: objects.Node) -> bool:
     """Returns whether two hosts are in the same zone. A host without the label is near no other."""
-    zone = own.meta.labels.get(ZONE_LABEL, "")
+    zone = node.meta.labels.get(ZONE_LABEL, "")
     return bool(zone) and other.meta.labels.get(ZONE_LABEL, "") == zone
 
 
@@ -34,27 +37,29 @@ def choose(
     sources: Sequence[str],
     nearby: Set[str],
     sending: Mapping[str, int],
-    doubted: Set[str],
+    suspect: Set[str],
 ) -> str | None:
-    """Chooses among the hosts that have the blob: near ones first, then the least busy. Those in `doubted` have
+    """Chooses among the hosts that have the blob: near ones first, then the least busy. Those in `suspect` have
     already sent corrupt data, and come last."""
     if not sources:
         return None
-    place = {source: number for number, source in enumerate(sources)}
+    rank = {source: number for number, source in enumerate(sources)}
     return min(
         sources,
-        key=lambda node_id: (node_id in doubted, node_id not in nearby, sending.get(node_id, 0), place[node_id]),
+        key=lambda node_id: (node_id in suspect, node_id not in nearby, sending.get(node_id, 0), rank[node_id]),
     )
 
 
-def rarest_first(digests: Iterable[str], held: Mapping[str, Collection[str]], own_id: str) -> Iterator[str]:
-    """Yields each digest once, rarest first; `held` (host -> its blobs) may change meanwhile. Each host breaks ties
-    differently."""
-    left = set(digests)
-    while left:
-        counts = {digest: sum(digest in held_digests for held_digests in held.values()) for digest in left}
-        rarest = min(left, key=lambda digest: (counts[digest], tie_breaker(own_id, digest)))
-        left.discard(rarest)
+def rarest_first(digests: Iterable[str], blobs_by_host: Mapping[str, Collection[str]], own_id: str) -> Iterator[str]:
+    """Yields each digest once, rarest first. Each host breaks ties differently.
+
+    `blobs_by_host` may change during the iteration.
+    """
+    remaining = set(digests)
+    while remaining:
+        counts = {digest: sum(digest in host_blobs for host_blobs in blobs_by_host.values()) for digest in remaining}
+        rarest = min(remaining, key=lambda digest: (counts[digest], tie_breaker(own_id, digest)))
+        remaining.discard(rarest)
         yield rarest
 
 

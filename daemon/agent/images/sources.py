@@ -22,8 +22,8 @@ from runtime.images.manifests import Blob
 
 ASK_S_MAX = 2.0
 ASK_AGAIN_S = 1.0  # other hosts get blobs all the time while they fetch the same image
-SILENCE_S_MAX = 15.0  # of a host that should send; it may be held up by its bandwidth
-BUSY_S_MAX = 1800.0  # while all that have a blob are busy with sending
+SILENCE_S_MAX = 15.0  # longest pause in a download; the sender may be held up by its bandwidth
+BUSY_S_MAX = 1800.0  # longest wait while all hosts that have a blob are busy sending
 BUSY_WAIT_S = 0.5
 
 
@@ -37,19 +37,19 @@ class ImageSources:
     def __init__(
         self, manifest_digest: str, view: HostView, peers: Peers, own_id: str, *, project_files: bool = False
     ) -> None:
-        """Takes `project_files` as true if the image holds project files, which only some hosts serve to this one."""
+        """`project_files` is true if the image holds project files, which only some hosts serve to this one."""
         self._project_files = project_files
         self._manifest_digest = manifest_digest
         self._view = view
         self._peers = peers
         self._own_id = own_id
         self._layers: list[str] = []
-        self._held: dict[str, set[str]] = {}  # of hosts that answered: layers that they have
+        self._layers_by_host: dict[str, set[str]] = {}  # node id -> its layers, for the hosts that answered
         self._sending: dict[str, int] = {}
-        self._silent: set[str] = set()  # did not answer when they were last asked
+        self._silent: set[str] = set()  # ids of the hosts that did not answer the last query
         self._reading: Counter[str] = Counter()
-        self._asked_s = -ASK_AGAIN_S
-        self._asking = trio.Lock()
+        self._queried_s = -ASK_AGAIN_S
+        self._query_lock = trio.Lock()
         self._read_from: dict[str, set[str]] = {}  # blob -> hosts that sent it whole; a reread means it was corrupt
 
     @property
@@ -64,8 +64,8 @@ class ImageSources:
         if self._project_files:  # a single layer, so no host has just a part
             return iter(blobs.values())
         self._layers = list(blobs)
-        await self._ask()
-        return (blobs[digest] for digest in sources_plan.rarest_first(blobs, self._held, self._own_id))
+        await self._query_hosts()
+        return (blobs[digest] for digest in sources_plan.rarest_first(blobs, self._layers_by_host, self._own_id))
 
     async def read(self, digest: str) -> AsyncGenerator[bytes, None]:
         """Yields a blob's bytes, resuming from another host if one fails. The caller must verify them. Raises
@@ -81,7 +81,7 @@ class ImageSources:
                 busy.clear()
                 continue
             if source is None:
-                raise Unavailable(_message(failures, busy))
+                raise Unavailable(_failure_message(failures, busy))
             self._reading[source.meta.id] += 1
             try:
                 async with contextlib.aclosing(blob_from(self._peers, source, digest, offset)) as chunks:
@@ -98,38 +98,40 @@ class ImageSources:
             finally:
                 self._reading[source.meta.id] -= 1
 
-    async def _source(self, digest: str, without: set[str]) -> objects.Node | None:
-        await self._ask()
-        known = self._view.nodes
+    async def _source(self, digest: str, excluded: set[str]) -> objects.Node | None:
+        await self._query_hosts()
+        known_nodes = self._view.nodes
         if self._project_files:
-            known = project_file_access.sources(known, self._own_id)
-        nodes = sources_plan.hosts_to_ask(known, self.holders, self._own_id)
-        own = self._view.node(self._own_id) or objects.Node()
-        able = {node.meta.id: node for node in nodes if node.meta.id not in without and self._has(node.meta.id, digest)}
-        nearby = {node_id for node_id, node in able.items() if sources_plan.is_same_zone(own, node)}
-        sending = {node_id: max(self._sending.get(node_id, 0), self._reading[node_id]) for node_id in able}
-        chosen = sources_plan.choose(list(able), nearby, sending, self._read_from.get(digest, set()))
-        return None if chosen is None else able[chosen]
+            known_nodes = project_file_access.sources(known_nodes, self._own_id)
+        nodes = sources_plan.hosts_to_ask(known_nodes, self.holders, self._own_id)
+        local_node = self._view.node(self._own_id) or objects.Node()
+        candidates = {
+            node.meta.id: node for node in nodes if node.meta.id not in excluded and self._has(node.meta.id, digest)
+        }
+        nearby = {node_id for node_id, node in candidates.items() if sources_plan.is_same_zone(local_node, node)}
+        sending = {node_id: max(self._sending.get(node_id, 0), self._reading[node_id]) for node_id in candidates}
+        chosen = sources_plan.choose(list(candidates), nearby, sending, self._read_from.get(digest, set()))
+        return None if chosen is None else candidates[chosen]
 
     def _has(self, node_id: str, digest: str) -> bool:
-        if digest in self._layers and node_id in self._held:
-            return digest in self._held[node_id]
-        # Its manifest and configuration, and hosts that cannot be asked for parts: as the leader says.
+        if digest in self._layers and node_id in self._layers_by_host:
+            return digest in self._layers_by_host[node_id]
+        # For the manifest and configuration, and for hosts that cannot list their layers, trust the leader.
         return node_id in self.holders and (digest not in self._layers or node_id not in self._silent)
 
-    async def _ask(self) -> None:
-        async with self._asking:
-            if not self._layers or trio.current_time() < self._asked_s + ASK_AGAIN_S:
+    async def _query_hosts(self) -> None:
+        async with self._query_lock:
+            if not self._layers or trio.current_time() < self._queried_s + ASK_AGAIN_S:
                 return
             async with trio.open_nursery() as nursery:
                 for node in sources_plan.hosts_to_ask(self._view.nodes, self.holders, self._own_id):
-                    nursery.start_soon(self._ask_one, node)
-            self._asked_s = trio.current_time()
+                    nursery.start_soon(self._query_host, node)
+            self._queried_s = trio.current_time()
 
-    async def _ask_one(self, node: objects.Node) -> None:
+    async def _query_host(self, node: objects.Node) -> None:
         stub: Any = self._peers.host(node.meta.id, node.address, node.api_port)
         request = host.FindBlobsRequest(digests=self._layers)
-        self._held.pop(node.meta.id, None)
+        self._layers_by_host.pop(node.meta.id, None)
         self._silent.discard(node.meta.id)
         try:
             reply = await call(stub.FindBlobs(request, timeout=ASK_S_MAX))
@@ -137,7 +139,7 @@ class ImageSources:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # a host of an earlier version has all or nothing
                 self._silent.add(node.meta.id)
         else:
-            self._held[node.meta.id] = set(reply.held)
+            self._layers_by_host[node.meta.id] = set(reply.held)
             self._sending[node.meta.id] = reply.sending
 
 
@@ -177,7 +179,7 @@ async def holds(view: HostView, peers: Peers, node_id: str, digests: Sequence[st
     return set(digests) <= set(reply.held)
 
 
-def _message(failures: dict[str, str], busy: set[str]) -> str:
+def _failure_message(failures: dict[str, str], busy: set[str]) -> str:
     if failures:
         return "; ".join(failures.values())
     if busy:

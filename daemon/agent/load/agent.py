@@ -21,8 +21,8 @@ from runtime.inside import usage
 
 INTERVAL_S_MIN = 1.0
 INTERVAL_S_MAX = 10.0  # older measurements soon expire
-SHARE_MAX = 0.02  # of a core, unless the interval would exceed INTERVAL_S_MAX
-TASKS_MAX = 1_000  # measured on one host; the others keep an average weight, and count as not known
+SHARE_MAX = 0.02  # fraction of a core for measuring, unless the interval would exceed INTERVAL_S_MAX
+TASKS_MAX = 1_000  # measured on one host; the rest keep an average weight, and their load is unknown
 
 
 @dataclass(frozen=True)
@@ -41,15 +41,15 @@ class LoadAgent:
         self._groups = groups
         self._inside = inside
         self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
-        self._scraping = Scraper(inside)
-        self._wanted = trio.Event()  # set while a service is measured
+        self._scraper = Scraper(inside)
+        self._active = trio.Event()  # set while a service is measured
 
     def changed(self) -> None:
         """Signals that the view's services have changed."""
         if self._services():
-            self._wanted.set()
-        elif self._wanted.is_set():
-            self._wanted = trio.Event()
+            self._active.set()
+        elif self._active.is_set():
+            self._active = trio.Event()
 
     async def run(self) -> None:
         """Measures until cancelled."""
@@ -65,21 +65,21 @@ class LoadAgent:
                 if tasks:
                     loads, took_s = await trio.to_thread.run_sync(self._measure, tasks)
                 for load in loads:
-                    self._scraping.add_values_to(load)
+                    self._scraper.add_values_to(load)
                 self._reports.loads(loads)
-                await self._wanted.wait()
+                await self._active.wait()
                 sleep = trio.sleep if tasks else ticker.sleep  # a rate is measured over a whole interval
                 await sleep(min(max(INTERVAL_S_MIN, took_s / SHARE_MAX), INTERVAL_S_MAX))
 
     async def _scrape(self) -> None:
         while True:
-            await self._scraping.run_once(
+            await self._scraper.run_once(
                 Source(task.meta.id, task.status.pid, address_within(task), frontend.scraped)
                 for task, frontend in self._tasks()
                 if frontend.scraped
             )
-            self._reports.faults(self._scraping.boundary.planner, self._scraping.boundary.faults)
-            await self._wanted.wait()
+            self._reports.faults(self._scraper.boundary.planner, self._scraper.boundary.faults)
+            await self._active.wait()
             await (trio.sleep if self._tasks() else ticker.sleep)(INTERVAL_S_MIN)
 
     def _services(self) -> dict[str, objects.Frontend]:
@@ -121,12 +121,12 @@ class LoadAgent:
                 if now_s > since_s:
                     load.cpu_millis = max(round(1000 * (cpu_s - used_s) / (now_s - since_s)), 0)
                     load.cpu_known = True
-            _measure_more(task, self._groups, self._inside, load)
+            _measure_for_autoscaling(task, self._groups, self._inside, load)
             loads.append(load)
         return loads, clock.thread_cpu_s() - began_s
 
 
-def _measure_more(task: _MeasuredTask, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
+def _measure_for_autoscaling(task: _MeasuredTask, groups: Groups, inside: InsideTasks, load: TaskLoad) -> None:
     """Adds the measurements that are more expensive and that only autoscaling needs."""
     if task.scale.memory_percent:
         load.memory_bytes = usage.memory_bytes(groups, task.task_id)
@@ -136,4 +136,4 @@ def _measure_more(task: _MeasuredTask, groups: Groups, inside: InsideTasks, load
                 load.clients = sockets.client_count()
                 load.clients_known = True
         except (NetworkError, OSError):
-            pass  # it has ended, or the kernel does not tell
+            pass  # the task has ended, or the kernel does not report its sockets

@@ -18,9 +18,9 @@ _ESCAPED = re.compile(r"\\(.)")
 
 def value_of(text: str, name: str, labels: Mapping[str, str]) -> float | None:
     """Returns the sum of the samples of `name` that have all of `labels`, or None if none is a finite number."""
-    found = []
+    values = []
     for line in text.splitlines():
-        if not line.startswith(name):  # which nearly all lines do not
+        if not line.startswith(name):  # fast path: nearly all lines are about other metrics
             continue
         match = _LINE.fullmatch(line)
         if match is None or match[1] != name or not labels.items() <= _labels(match[2] or "").items():
@@ -30,8 +30,8 @@ def value_of(text: str, name: str, labels: Mapping[str, str]) -> float | None:
         except ValueError:
             continue
         if math.isfinite(value):
-            found.append(value)
-    return sum(found) if found else None
+            values.append(value)
+    return sum(values) if values else None
 
 
 def _labels(text: str) -> dict[str, str]:

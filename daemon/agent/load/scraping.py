@@ -53,7 +53,7 @@ class Scraper:
     def __init__(self, inside: InsideTasks) -> None:
         self.boundary = FaultBoundary("scraping")  # by task id
         self._inside = inside
-        self._asked_s: dict[tuple[str, int, str], float] = {}  # by page
+        self._scraped_s: dict[tuple[str, int, str], float] = {}  # by page
         self._values: dict[str, dict[bytes, ScrapedValue]] = {}  # by task and metric
         self._counters: dict[tuple[str, bytes], tuple[float, float]] = {}  # (when, value)
 
@@ -64,8 +64,12 @@ class Scraper:
             for metric in source.metrics:
                 page = _Page(source, metric.port, metric.path or PATH_DEFAULT)
                 pages.setdefault(page.key, (page, []))[1].append(metric)
-        wanted = {(task_id, metric_key(metric)) for (task_id, _, _), (_, found) in pages.items() for metric in found}
-        self._asked_s = {key: asked_s for key, asked_s in self._asked_s.items() if key in pages}
+        wanted = {
+            (task_id, metric_key(metric))
+            for (task_id, _, _), (_, page_metrics) in pages.items()
+            for metric in page_metrics
+        }
+        self._scraped_s = {key: scraped_s for key, scraped_s in self._scraped_s.items() if key in pages}
         self._counters = {key: counter for key, counter in self._counters.items() if key in wanted}
         self._values = {
             task_id: {key: value for key, value in values.items() if (task_id, key) in wanted}
@@ -74,20 +78,22 @@ class Scraper:
         self._values = {task_id: values for task_id, values in self._values.items() if values}
         self.boundary.keep_only({task_id for task_id, _, _ in pages})
         now_s = trio.current_time()
-        seats = trio.CapacityLimiter(AT_ONCE_MAX)
+        limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         async with trio.open_nursery() as nursery:
             for key, (page, metrics) in pages.items():
-                if self._asked_s.get(key, -math.inf) + INTERVAL_S <= now_s:
-                    self._asked_s[key] = now_s
-                    nursery.start_soon(self._ask, page, metrics, seats)
+                if self._scraped_s.get(key, -math.inf) + INTERVAL_S <= now_s:
+                    self._scraped_s[key] = now_s
+                    nursery.start_soon(self._scrape, page, metrics, limiter)
 
     def add_values_to(self, load: TaskLoad) -> None:
         """Adds a task's latest scraped values to its load."""
         load.scraped.extend(self._values.get(load.task_id, {}).values())
 
-    async def _ask(self, page: _Page, metrics: Sequence[objects.ScrapedMetric], seats: trio.CapacityLimiter) -> None:
+    async def _scrape(
+        self, page: _Page, metrics: Sequence[objects.ScrapedMetric], limiter: trio.CapacityLimiter
+    ) -> None:
         with self.boundary.containing(page.source.task_id):
-            async with seats:
+            async with limiter:
                 text, problem = await _fetch(self._inside, page)
                 values = await trio.to_thread.run_sync(_values_of, text, metrics)
             self._store(page, metrics, values, problem)
@@ -99,21 +105,22 @@ class Scraper:
         task_id = page.source.task_id
         for metric, value in zip(metrics, values, strict=True):
             key = metric_key(metric)
-            known = ScrapedValue(metric=key, problem=problem)
+            sample = ScrapedValue(metric=key, problem=problem)
             if value is None and not problem:
                 with_labels = " with these labels" if metric.labels else ""
-                known.problem = (
+                sample.problem = (
                     f"GET :{page.port}{without_query(page.path)}: there is no number of {metric.name}{with_labels}"
                 )
             if value is not None and metric.per_second:
-                before = self._counters.get((task_id, key))
+                previous = self._counters.get((task_id, key))
                 self._counters[task_id, key] = (now_s, value)
-                if before is not None and value >= before[1] and now_s > before[0]:  # less: the counter was reset
-                    known.known, known.value = True, (value - before[1]) / (now_s - before[0])
+                if previous is not None and value >= previous[1] and now_s > previous[0]:  # lower: a counter reset
+                    sample.known = True
+                    sample.value = (value - previous[1]) / (now_s - previous[0])
             elif value is not None:
-                known.known = True
-                known.value = value
-            self._values.setdefault(task_id, {})[key] = known
+                sample.known = True
+                sample.value = value
+            self._values.setdefault(task_id, {})[key] = sample
 
 
 def _values_of(text: str, metrics: Sequence[objects.ScrapedMetric]) -> list[float | None]:

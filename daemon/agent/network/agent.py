@@ -53,7 +53,8 @@ class NetworkAgent:
 
     def changed(self) -> None:
         """Signals a change of the view that may affect the network."""
-        # A pass could miss this. Its end counts too, since other hosts may give up connections until then.
+        # Checked here, since a pass could miss a brief loss of tasks. The end of the loss counts too, since other hosts
+        # may give up connections until then.
         if has_lost_tasks(self._view) != self._has_lost_tasks:
             self._has_lost_tasks = not self._has_lost_tasks
             self._network.challenges.host_returned()
@@ -74,7 +75,7 @@ class NetworkAgent:
         self._stopped.set()
 
     async def remove(self) -> None:
-        """Removes the network of a host that has left its cluster. It stops first, or it would apply it again."""
+        """Removes the network of a host that has left its cluster. Stops the loop first, which would restore it."""
         self._running.cancel()
         await self._stopped.wait()
         await self._network.remove()
@@ -90,7 +91,8 @@ class NetworkAgent:
                 backoff.reset()
                 self.error = ""
             except Exception as error:
-                is_new, self.error = str(error) != self.error, str(error)
+                is_new = str(error) != self.error
+                self.error = str(error)
                 is_bug = not isinstance(error.__cause__ or error, NetworkError | OSError)
                 logger.error("the network is not as it should be: %s", error, exc_info=is_bug and is_new)
                 with trio.move_on_after(backoff.delay):
@@ -117,11 +119,11 @@ class NetworkAgent:
             return
         unreadable = self._desired.faults(self._view)
         await self._network.apply(desired, retry)
-        of_firewall = {**self._network.firewall_faults, **unreadable}
-        of_names = self._network.name_faults
-        self._reports.faults(FIREWALL, of_firewall)
-        self._reports.faults(DNS, of_names)
-        self._retries.passed(started_s, trio.current_time(), has_faults=bool(of_firewall or of_names))
+        firewall_faults = {**self._network.firewall_faults, **unreadable}
+        dns_faults = self._network.name_faults
+        self._reports.faults(FIREWALL, firewall_faults)
+        self._reports.faults(DNS, dns_faults)
+        self._retries.passed(started_s, trio.current_time(), has_faults=bool(firewall_faults or dns_faults))
         self._encryption.note(desired.config.encryption)
         self._reports.network(revision)
         self._applied_revision = revision

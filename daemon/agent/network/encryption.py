@@ -26,7 +26,7 @@ def encryption_of(cluster: objects.Cluster) -> Encryption:
 
 
 def port_of(cluster: objects.Cluster, epoch: int) -> int:
-    """Returns the UDP port at which hosts receive what is sent with an epoch."""
+    """Returns the UDP port for the traffic of a key epoch. Epoch 0 is unencrypted VXLAN."""
     return device_port(encryption_of(cluster), epoch) if epoch else cluster.network.vxlan_port
 
 

@@ -13,6 +13,8 @@ HOLD_S = 6.5  # Linux repeats a first packet after 1, 3 and 7 s, so no client wa
 
 
 class Gaps:
+    """Tracks *gaps*: the seconds after a service has lost its last serving task."""
+
     def __init__(self) -> None:
         self._endpoints = ChangeTracker[Endpoint](ENDPOINT_KEY)
         self._serving: Counter[str] = Counter()  # by service id
@@ -23,14 +25,19 @@ class Gaps:
         return min(self._until_s.values(), default=math.inf)
 
     def held(self, view: HostView, endpoints: KeyedCollection[Endpoint], now_s: float) -> list[str]:
-        """Returns the ids of those services. Clients of a primary are refused, since they try again sooner then."""
+        """Returns the ids of the services whose new connections should wait.
+
+        Services that follow a primary are left out: their clients are refused, which makes them retry sooner.
+        """
         for pair in self._endpoints.advance(endpoints):
             for endpoint, step in zip(pair, (-1, 1), strict=True):
                 if endpoint is not None and (endpoint.ready or endpoint.stopping):
                     count(self._serving, (endpoint.service_id,), step)
                     self._until_s[endpoint.service_id] = now_s + HOLD_S
         self._until_s = {
-            service_id: s for service_id, s in self._until_s.items() if s > now_s and service_id not in self._serving
+            service_id: until_s
+            for service_id, until_s in self._until_s.items()
+            if until_s > now_s and service_id not in self._serving
         }
         frontends = filter(None, map(view.frontend, self._until_s))
         return [frontend.service_id for frontend in frontends if not (frontend.idle or frontend.follows_primary)]

@@ -22,11 +22,11 @@ class HttpServices:
         self._current: list[Frontend] = []
         self._proxies_call_hosts = False
         self._apps: set[tuple[str, str]] = set()  # (tenant, app) of `_current`
-        self._keys: set[str] = set()  # of its items
+        self._keys: set[str] = set()  # the view's keys for `_current`
         self._position = self._cluster_version = -1
         self._endpoints = _EndpointsByService()
-        self._page: tuple[int, list[Endpoint]] = (-1, [])  # and the version of the nodes
-        self._mesh: tuple[object, Mesh | None] = (None, None)  # and what it was made from
+        self._page: tuple[int, list[Endpoint]] = (-1, [])  # (version of the nodes, web page endpoints)
+        self._mesh: tuple[object, Mesh | None] = (None, None)  # (inputs, the mesh computed from them)
 
     def follow(self, view: HostView) -> None:
         changed_keys = view.changed_since(self._position, "frontend")
@@ -38,10 +38,10 @@ class HttpServices:
             or version != self._cluster_version
             or any(self._affects_proxy(key, view) for key in changed_keys)
         ):
-            every = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
-            apps = self._apps = {(service.tenant, service.app) for service in every if _uses_proxy(service)}
+            frontends = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
+            apps = self._apps = {(service.tenant, service.app) for service in frontends if _uses_proxy(service)}
             self._current = sorted(
-                (frontend for frontend in every if (frontend.tenant, frontend.app) in apps),
+                (frontend for frontend in frontends if (frontend.tenant, frontend.app) in apps),
                 key=lambda service: service.service_id,
             )
             self._keys = {f"frontend/{service.service_id}" for service in self._current}
@@ -52,16 +52,22 @@ class HttpServices:
             )
         if not self._current and not self.services:
             return
-        here: dict[str, list[str]] = {}
+        local_addresses: dict[str, list[str]] = {}
         for task in view.tasks:
             if task.address and not ended(task):
-                here.setdefault(task.service_id, []).append(task.address)
-        leaving = {service_id for service_id in self.members.keys() & here.keys() if view.frontend(service_id) is None}
+                local_addresses.setdefault(task.service_id, []).append(task.address)
+        leaving = {
+            service_id
+            for service_id in self.members.keys() & local_addresses.keys()
+            if view.frontend(service_id) is None
+        }
         self.services = self._current + [
             _unreachable(service) for service in self.services if service.service_id in leaving
         ]
         meshed = (service.service_id for service in self.services if service.http.HasField("mesh"))
-        self.members = {service_id: sorted(here[service_id]) for service_id in meshed if service_id in here}
+        self.members = {
+            service_id: sorted(local_addresses[service_id]) for service_id in meshed if service_id in local_addresses
+        }
 
     def _affects_proxy(self, key: str, view: HostView) -> bool:
         """Returns whether a changed frontend belonged, or now belongs, to an app that uses the proxy."""
@@ -74,25 +80,27 @@ class HttpServices:
         if not self.members:
             return Mesh() if self._proxies_call_hosts else None
         endpoints = self.endpoints(view)
-        if self._mesh[0] != (basis := (self.services, self.members, endpoints)):
+        if self._mesh[0] != (inputs := (self.services, self.members, endpoints)):
             ports = set()
             for service in filter(mesh_port, self.services):
                 tasks = [endpoint.address for endpoint in endpoints[service.service_id]] + self.members.get(
                     service.service_id, []
                 )
                 ports |= {(address, mesh_port(service)) for address in (service.vip, *tasks) if address}
-            addresses = frozenset(address for of_service in self.members.values() for address in of_service)
-            self._mesh = basis, Mesh(addresses, frozenset(ports))
+            addresses = frozenset(
+                address for service_addresses in self.members.values() for address in service_addresses
+            )
+            self._mesh = inputs, Mesh(addresses, frozenset(ports))
         return self._mesh[1]
 
     def endpoints(self, view: HostView) -> dict[str, list[Endpoint]]:
         """Returns the endpoints of `services`, by service id. Each list stays the same object until it changes."""
-        found = self._endpoints.of(view, (service.service_id for service in self.services))
-        if WEB_PAGE in found:
+        endpoints = self._endpoints.of(view, (service.service_id for service in self.services))
+        if WEB_PAGE in endpoints:
             if self._page[0] != view.version("node"):
                 self._page = view.version("node"), page_endpoints(view.nodes)
-            found[WEB_PAGE] = self._page[1]
-        return found
+            endpoints[WEB_PAGE] = self._page[1]
+        return endpoints
 
 
 class _EndpointsByService:
@@ -100,7 +108,7 @@ class _EndpointsByService:
         self._position = -1
         self._service_of: dict[str, str] = {}  # by the item's key
         self._items: dict[str, dict[str, Endpoint]] = {}  # by service id, then by key
-        self._lists: dict[str, list[Endpoint]] = {}  # of those that did not change
+        self._lists: dict[str, list[Endpoint]] = {}  # cached for the services that did not change
 
     def of(self, view: HostView, service_ids: Iterable[str]) -> dict[str, list[Endpoint]]:
         changed_keys = view.changed_since(self._position, "endpoint")

@@ -33,40 +33,41 @@ T = TypeVar("T")
 class _ConvertedItems(Generic[T]):
     """Converts a kind of item that a large cluster has thousands of, rereading only the items that were updated."""
 
-    def __init__(self, kind: str, key: Callable[[T], str], make: Callable[[HostItem], T | None]) -> None:
-        self._kind, self._make = kind, make
-        self._made: dict[str, tuple[HostItem, T | None]] = {}  # by the item's key
+    def __init__(self, kind: str, key: Callable[[T], str], convert: Callable[[HostItem], T | None]) -> None:
+        self._kind = kind
+        self._convert = convert
+        self._cache: dict[str, tuple[HostItem, T | None]] = {}  # by the item's key
         self._values = KeyedCollection(key)
         self._position = 0
 
     def of(self, view: HostView) -> KeyedCollection[T]:
-        told = view.changed_since(self._position, self._kind)
-        if told is None:
-            told = list(dict(view.items_of(self._kind)) | self._made)
+        keys = view.changed_since(self._position, self._kind)
+        if keys is None:
+            keys = list(dict(view.items_of(self._kind)) | self._cache)
         changed = {
-            key: None if item is None else (item, self._make(item))
-            for key in told
-            if (item := view.item(key)) is not self._made.get(key, (None,))[0]
+            key: None if item is None else (item, self._convert(item))
+            for key in keys
+            if (item := view.item(key)) is not self._cache.get(key, (None,))[0]
         }
-        removed = [self._made.pop(key)[1] for key in changed if key in self._made]
-        self._made.update((key, made) for key, made in changed.items() if made)
-        put = (made[1] for made in changed.values() if made)
-        self._values = self._values.updated(filter(None, put), filter(None, removed))
+        removed = [self._cache.pop(key)[1] for key in changed if key in self._cache]
+        self._cache.update((key, entry) for key, entry in changed.items() if entry)
+        added = (entry[1] for entry in changed.values() if entry)
+        self._values = self._values.updated(filter(None, added), filter(None, removed))
         self._position = view.position
         return self._values
 
 
 class NetworkView:
-    """Makes the desired network of one host; what did not change stays the same object.
+    """Computes the desired network of one host. Values that did not change stay the same objects.
 
     The network's planners compare by identity first, so that one change among thousands costs little.
     """
 
     def __init__(self, node_id: str, metadata_service: bool = False) -> None:
-        """Takes `metadata_service` as true if tasks here may reach the cloud's metadata service."""
+        """`metadata_service` is true if tasks here may reach the cloud's metadata service."""
         self._node_id = node_id
         self._metadata_service = metadata_service
-        self._made: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> (item, converted value)
+        self._cache: dict[str, dict[str, tuple[HostItem, Any]]] = {}  # kind -> key -> (item, converted value)
         self._tuples: dict[str, tuple[Any, ...]] = {}
         self._versions: dict[str, int] = {}
         self.gaps = Gaps()
@@ -75,105 +76,117 @@ class NetworkView:
         self._calls = RegionCalls(node_id, PLANNER)
         self._values = SafeValues(PLANNER)
         self._site: str | None = None  # this host's zone, in a stretched cluster
-        self._hosts = self._hosts_from(None)
-        self._of_tasks = FaultBoundary(PLANNER)  # by the key of a task's or endpoint's item
+        self._hosts = self._host_converter(None)
+        self._task_boundary = FaultBoundary(PLANNER)  # by the key of a task's or endpoint's item
         self._reset_caches()
 
     def faults(self, view: HostView) -> dict[str, str]:
         """Returns the errors of the objects that cannot be read."""
-        boundary, kinds = self._values.boundary, ("frontend", "policy", "network")
-        boundary.keep_only({each for each in boundary.faults if any(view.item(f"{kind}/{each}") for kind in kinds)})
-        items = {key: item for key in self._of_tasks.faults if (item := view.item(key)) is not None}
-        self._of_tasks.keep_only(items)
-        of_tasks = {e.task.service_id or e.endpoint.service_id: self._of_tasks.faults[key] for key, e in items.items()}
-        return of_tasks | boundary.faults
+        boundary = self._values.boundary
+        kinds = ("frontend", "policy", "network")
+        boundary.keep_only(
+            {object_id for object_id in boundary.faults if any(view.item(f"{kind}/{object_id}") for kind in kinds)}
+        )
+        items = {key: item for key in self._task_boundary.faults if (item := view.item(key)) is not None}
+        self._task_boundary.keep_only(items)
+        task_faults = {
+            entry.task.service_id or entry.endpoint.service_id: self._task_boundary.faults[key]
+            for key, entry in items.items()
+        }
+        return task_faults | boundary.faults
 
     def retry(self) -> None:
         """Makes the next `desired` retry whatever failed."""
         self._calls.retry()
-        if self._values.boundary.faults or self._of_tasks.faults:
+        if self._values.boundary.faults or self._task_boundary.faults:
             self._reset_caches()
 
     def desired(self, view: HostView, silent: Collection[str] = (), now_s: float = 0.0) -> model.DesiredNetwork | None:
         """Returns the desired network, or None while the cluster or this host's own node is unknown. `silent` has
         the ids of the nodes to avoid."""
-        clusters = self._all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
-        own = view.node(self._node_id) if clusters and clusters[0].stretched else None
-        if (site := zone_of(own) if own is not None else None) != self._site:
-            self._site, self._hosts = site, self._hosts_from(own)
+        clusters = self._convert_all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
+        local_node = view.node(self._node_id) if clusters and clusters[0].stretched else None
+        if (site := zone_of(local_node) if local_node is not None else None) != self._site:
+            self._site = site
+            self._hosts = self._host_converter(local_node)
         hosts = self._hosts.of(view)
         local = hosts.get(self._node_id)
         if not clusters or local is None:
             return None
         self._http.follow(view)
         self._calls.follow(view, self._http.services)
-        endpoints, frontends = self.suspensions.apply(self._endpoints.of(view), now_s), self._frontends.of(view)
-        held = filter(None, map(frontends.get, self.gaps.held(view, endpoints, now_s)))
+        endpoints = self.suspensions.apply(self._endpoints.of(view), now_s)
+        frontends = self._frontends.of(view)
+        held_frontends = filter(None, map(frontends.get, self.gaps.held(view, endpoints, now_s)))
         return model.DesiredNetwork(
             config=clusters[0],
             local=local,
             hosts=hosts,
-            frontends=frontends.updated(replace(each, held=True) for each in held),
-            endpoints=endpoints.updated(replace(each, avoided=True) for each in avoided_endpoints(endpoints, silent)),
+            frontends=frontends.updated(replace(frontend, held=True) for frontend in held_frontends),
+            endpoints=endpoints.updated(
+                replace(endpoint, avoided=True) for endpoint in avoided_endpoints(endpoints, silent)
+            ),
             networks=self._networks.of(view),
-            tasks=self._all(view, "task", self._task),
-            policies=self._all(view, "policy", lambda item: self._values.policy(item.policy)),
-            isolated_tenants=self._all(view, "tenant", lambda item: item.tenant.meta.name),
+            tasks=self._convert_all(view, "task", self._task),
+            policies=self._convert_all(view, "policy", lambda item: self._values.policy(item.policy)),
+            isolated_tenants=self._convert_all(view, "tenant", lambda item: item.tenant.meta.name),
             mesh=self._http.mesh(view),
             regions=self._calls.regions,
-            has_routes=any(each.http.routes for each in self._http.services),
-            floating_addresses=self._all(
+            has_routes=any(service.http.routes for service in self._http.services),
+            floating_addresses=self._convert_all(
                 view, "floating", lambda item: _canonical_address(item.key.partition("/")[2]) or None
             ),
         )
 
     def _reset_caches(self) -> None:
-        values, of_tasks = self._values, self._of_tasks
-        self._made, self._versions = {}, {}
+        values = self._values
+        task_boundary = self._task_boundary
+        self._cache = {}
+        self._versions = {}
         self._frontends = _ConvertedItems[model.Frontend](
-            "frontend", model.FRONTEND_KEY, lambda e: values.frontend(e.frontend)
+            "frontend", model.FRONTEND_KEY, lambda item: values.frontend(item.frontend)
         )
         self._networks = _ConvertedItems[model.NetworkInfo](
-            "network", model.NETWORK_KEY, lambda e: values.network(e.network, external_name(e.network))
+            "network", model.NETWORK_KEY, lambda item: values.network(item.network, external_name(item.network))
         )
         self._endpoints = _ConvertedItems[model.Endpoint](
-            "endpoint", model.ENDPOINT_KEY, lambda item: of_tasks.run(item.key, _endpoint, item.endpoint)
+            "endpoint", model.ENDPOINT_KEY, lambda item: task_boundary.run(item.key, _endpoint, item.endpoint)
         )
 
     def _task(self, item: HostItem) -> model.LocalTask | None:
         """Converts a task. An unreadable one joins no network, and its policies still apply."""
         task = item.task
 
-        def apart() -> model.LocalTask | None:
+        def without_networks() -> model.LocalTask | None:
             return model.LocalTask(task.meta.id, task.address, service_id=task.service_id) if task.address else None
 
-        return self._of_tasks.plan(item.key, lambda: _local_task(task), apart)
+        return self._task_boundary.plan(item.key, lambda: _local_task(task), without_networks)
 
     @staticmethod
-    def _hosts_from(own: objects.Node | None) -> _ConvertedItems[model.Host]:
-        """Returns the converter of nodes. `own` is this host in a stretched cluster, and otherwise None."""
-        return _ConvertedItems("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, own))
+    def _host_converter(local_node: objects.Node | None) -> _ConvertedItems[model.Host]:
+        """Returns the converter of nodes. `local_node` is this host in a stretched cluster, and otherwise None."""
+        return _ConvertedItems("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, local_node))
 
-    def _all(self, view: HostView, kind: str, make: Callable[[HostItem], Any]) -> tuple[Any, ...]:
+    def _convert_all(self, view: HostView, kind: str, convert: Callable[[HostItem], Any]) -> tuple[Any, ...]:
         version = view.version(kind)
         if self._versions.get(kind) == version:
             return self._tuples.get(kind, ())
         self._versions[kind] = version
-        made = self._made.setdefault(kind, {})
+        cache = self._cache.setdefault(kind, {})
         values = []
         for key, item in view.items_of(kind):
-            known = made.get(key)
-            if known is None or known[0] is not item:
-                fresh = make(item)
-                if known is not None and known[1] == fresh:
-                    fresh = known[1]
-                made[key] = known = (item, fresh)
-            if known[1] is not None:
-                values.append(known[1])
-        if len(made) > view.count(kind):
+            entry = cache.get(key)
+            if entry is None or entry[0] is not item:
+                value = convert(item)
+                if entry is not None and entry[1] == value:
+                    value = entry[1]
+                cache[key] = entry = (item, value)
+            if entry[1] is not None:
+                values.append(entry[1])
+        if len(cache) > view.count(kind):
             present = {key for key, _ in view.items_of(kind)}
-            for key in made.keys() - present:
-                del made[key]
+            for key in cache.keys() - present:
+                del cache[key]
         before = self._tuples.get(kind, ())
         if len(before) != len(values) or not all(map(is_, before, values)):
             self._tuples[kind] = tuple(values)
@@ -213,16 +226,17 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
     )
 
 
-def _host(node: objects.Node, partial: bool, own: objects.Node | None) -> model.Host | None:
+def _host(node: objects.Node, partial: bool, local_node: objects.Node | None) -> model.Host | None:
     """Converts a node, or returns None if it has no address block or valid address, so that the rest still works."""
     address = _canonical_address(node.address)
     if not node.network.block or not address:
         return None
-    others = [each for each in map(_canonical_address, node.description.addresses) if each not in ("", address)]
-    in_other_site = own is not None and path_between(own, node, True) is not Path.DIRECT
+    others = [other for other in map(_canonical_address, node.description.addresses) if other not in ("", address)]
+    in_other_site = local_node is not None and path_between(local_node, node, True) is not Path.DIRECT
     if in_other_site:  # its private addresses may be those of other machines here
-        address, others = site_address(node), []
-    elif own is not None and node.meta.id == own.meta.id:
+        address = site_address(node)
+        others = []
+    elif local_node is not None and node.meta.id == local_node.meta.id:
         others.append(site_address(node))
     metrics = node.description.metrics_port
     return model.Host(

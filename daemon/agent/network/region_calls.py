@@ -1,4 +1,8 @@
-"""Computes which local services may call which services in other regions, and what the gateway exports. Pure."""
+"""Computes which local services may call which services in other regions, and what the gateway exports. Pure.
+
+A `Crossing` is a permitted call from this host's tasks to a service in another region, or to a local service that can
+fail over to one.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ class RegionCalls:
         self.fallbacks: Fallbacks = {}
         self.offers: list[Offer] = []
         self._node_id = node_id
-        self._basis: object = None
+        self._inputs: object = None
         self._remotes: tuple[object, list[tuple[PeerRegion, model.Import]]] = (None, [])  # the nearest first
         self._reach = Reachability(planner)
 
@@ -44,21 +48,24 @@ class RegionCalls:
             self.crossings = []
             self.fallbacks = {}
             self.offers = []
-            self._basis = None
+            self._inputs = None
             self.boundary.reset()
             return
-        here: dict[str, list[str]] = {}
+        local_addresses: dict[str, list[str]] = {}
         for task in view.tasks:
             if task.address and not ended(task):
-                here.setdefault(task.service_id, []).append(task.address)
+                local_addresses.setdefault(task.service_id, []).append(task.address)
         # A service that is being removed goes on calling until its tasks here have ended.
-        before = {crossing.caller.service_id: crossing.caller for crossing in self.crossings}
-        found = ((view.frontend(key) or before.get(key), tuple(sorted(here[key]))) for key in sorted(here))
-        callers = [(service, addresses) for service, addresses in found if service is not None]
-        basis = (exported, callers, serves_ingress(node), cluster.region, *map(view.version, _KINDS))
-        if basis == self._basis:
+        previous_callers = {crossing.caller.service_id: crossing.caller for crossing in self.crossings}
+        local_services = (
+            (view.frontend(key) or previous_callers.get(key), tuple(sorted(local_addresses[key])))
+            for key in sorted(local_addresses)
+        )
+        callers = [(service, addresses) for service, addresses in local_services if service is not None]
+        inputs = (exported, callers, serves_ingress(node), cluster.region, *map(view.version, _KINDS))
+        if inputs == self._inputs:
             return
-        self._basis = basis
+        self._inputs = inputs
         self._reach.follow(view)
         self._follow_peers(view)
         self.crossings = []
@@ -79,7 +86,7 @@ class RegionCalls:
 
     def retry(self) -> None:
         """Makes the next `follow` retry whatever failed."""
-        self._basis = None
+        self._inputs = None
         self._reach.retry()
 
     def _follow_peers(self, view: HostView) -> None:
@@ -88,8 +95,8 @@ class RegionCalls:
             imports = (
                 import_value(item.imported) for _, item in sorted(view.items_of("import"), key=lambda entry: entry[0])
             )
-            found = [(peers[imported.region], imported) for imported in imports if imported.region in peers]
-            self._remotes = versions, sorted(found, key=lambda pair: _distance(pair[0]))
+            remotes = [(peers[imported.region], imported) for imported in imports if imported.region in peers]
+            self._remotes = versions, sorted(remotes, key=lambda pair: _distance(pair[0]))
 
     def _add_calls(self, caller: Frontend, addresses: tuple[str, ...], exported: Sequence[Frontend]) -> None:
         source = self._reach.values.frontend(caller)
@@ -108,8 +115,8 @@ class RegionCalls:
         for target in (imported for imported in exported if imported.export.failover and imported.vip):
             for port in target.export.ports:
                 if reach.allows(caller, target, port):
-                    found = [imported for imported in allowed if _is_failover_for(imported, target, port)]
-                    self.fallbacks[caller.service_id, target.service_id, port] = found
+                    failovers = [imported for imported in allowed if _is_failover_for(imported, target, port)]
+                    self.fallbacks[caller.service_id, target.service_id, port] = failovers
                     if port != mesh_port(target):  # the mesh has those calls already
                         self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
 

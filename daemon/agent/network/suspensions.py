@@ -1,7 +1,8 @@
 """Decides how long this host keeps the connections of tasks whose hosts are down. Pure.
 
+The endpoint of such a task is *suspended*: it gets no new connections, but its existing ones are kept.
 The leader removes a suspended endpoint when it gives the task up. That may never happen if no replacement can come, so
-a host drops the endpoint by itself once the task's clients would be better off with another task.
+a host drops the endpoint by itself once the task's clients would be better off with another task (`relieved`).
 """
 
 from __future__ import annotations
@@ -31,33 +32,35 @@ class Suspensions:
     def __init__(self, node_id: str) -> None:
         self.due_s = math.inf
         self._node_id = node_id
-        self._told = ChangeTracker[Endpoint](ENDPOINT_KEY)
-        self._shown = KeyedCollection[Endpoint](ENDPOINT_KEY)
+        self._changes = ChangeTracker[Endpoint](ENDPOINT_KEY)
+        self._effective = KeyedCollection[Endpoint](ENDPOINT_KEY)
         self._suspensions: dict[str, _Suspension] = {}  # by task id
 
     def apply(self, endpoints: KeyedCollection[Endpoint], now_s: float) -> KeyedCollection[Endpoint]:
-        """Returns the endpoints, with the suspended ones refused or dropped as far as their time has come."""
+        """Returns the endpoints, with suspended ones marked as refused or dropped according to their deadlines."""
         changed = []
         removed = []
-        for before, after in self._told.advance(endpoints):
+        for before, after in self._changes.advance(endpoints):
             if after is not None:
-                self._follow(before, after, now_s)
+                self._track(before, after, now_s)
                 changed.append(after)
             elif before is not None:
                 self._suspensions.pop(before.task_id, None)
                 removed.append(before)
         if not self._suspensions:
-            self._shown = endpoints
+            self._effective = endpoints
             self.due_s = math.inf
             return endpoints
         if self.due_s <= now_s:
             self.due_s = math.inf
             changed += filter(None, map(endpoints.get, self._suspensions))
-        put = [shown for endpoint in changed if (shown := self._show(endpoint, now_s)) is not None]
-        self._shown = self._shown.updated(put, removed + changed)
-        return self._shown
+        updated = [
+            effective for endpoint in changed if (effective := self._effective_endpoint(endpoint, now_s)) is not None
+        ]
+        self._effective = self._effective.updated(updated, removed + changed)
+        return self._effective
 
-    def _follow(self, before: Endpoint | None, after: Endpoint, now_s: float) -> None:
+    def _track(self, before: Endpoint | None, after: Endpoint, now_s: float) -> None:
         if not after.suspended or after.node_id == self._node_id:
             self._suspensions.pop(after.task_id, None)
             return
@@ -69,8 +72,8 @@ class Suspensions:
         elif suspension.drop_s > now_s:
             suspension.drop_s = math.inf
 
-    def _show(self, endpoint: Endpoint, now_s: float) -> Endpoint | None:
-        """Returns what the endpoint is now, and notes when that changes."""
+    def _effective_endpoint(self, endpoint: Endpoint, now_s: float) -> Endpoint | None:
+        """Returns the endpoint as it applies now, or None if it is dropped. Moves `due_s` up to its next change."""
         if (suspension := self._suspensions.get(endpoint.task_id)) is None:
             return endpoint
         if suspension.drop_s <= now_s:

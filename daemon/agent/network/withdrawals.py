@@ -10,13 +10,14 @@ from proto.host_pb2 import HostInstruction
 
 @dataclass(frozen=True)
 class Withdrawals:
-    """Holds the revision applied for all tasks, and by service id those that are further ahead."""
+    """Holds the revision that all live hosts have applied, and later revisions for single services, by service id."""
 
     of_all: int = 0
     of_services: Mapping[str, int] = field(default_factory=dict)
 
     @classmethod
     def told_by(cls, instruction: HostInstruction) -> Withdrawals:
+        """Reads the revisions from a message of the leader."""
         return cls(instruction.cluster_network_revision, dict(instruction.service_revisions))
 
     def cover(self, service_id: str, withdrawn_at: int | None) -> bool:

@@ -37,19 +37,19 @@ from proto.rules.metadata import COPY_OF_HOST
 logger = logging.getLogger(__name__)
 
 FIND_WAIT_S = 1.0  # before other hosts are asked
-FIND_CALL_RETRIES = 8  # the deadline of a call, in longest pauses between tries
+FIND_CALL_RETRIES = 8  # the timeout of a FindLeader call, as a multiple of the longest retry pause
 RETRY_S_MIN = 0.05
 RETRY_S_USUAL = 1.0  # the longest pause in a small cluster
 RETRY_S_MAX = 8.0  # the longest pause in any cluster
-RETRIES_PER_SECOND = 10  # of all hosts together
-RETRY_HEARTBEATS_MAX = 2  # in a large cluster
-CONNECT_HEARTBEATS_MAX = 6  # in a large cluster
+RETRIES_PER_SECOND = 10  # target rate for all hosts together
+RETRY_HEARTBEATS_MAX = 2  # the longest retry pause in a large cluster, in heartbeats
+CONNECT_HEARTBEATS_MAX = 6  # the connection timeout in a large cluster, in heartbeats
 SENT_TIMES_MAX = 1_000
 REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
 MOVED = "this host has another address now"
 SILENT = "the leader is silent"
-PATIENCE_S_MAX = 60.0  # with a silent leader
-ANSWER_HEARTBEATS_MAX = 8  # for which the answer to a datagram is awaited
+PATIENCE_S_MAX = 60.0  # how long the session with a silent leader is kept
+ANSWER_HEARTBEATS_MAX = 8  # how long to wait for the answer to a datagram, in heartbeats
 
 
 class SessionHost(Protocol):
@@ -80,20 +80,21 @@ class SessionHost(Protocol):
 
 @dataclass
 class _Session:
-    line: Transport
+    transport: Transport
     nursery: trio.Nursery
     heard_s: float = field(default_factory=trio.current_time)
     silence: trio.CancelScope = field(default_factory=trio.CancelScope)  # expires when the leader falls silent
     heard_again: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the search for another leader
-    heartbeat_sequence: int = 0  # of the heartbeat on the stream that is not acknowledged, if any
-    answer_took_s: float = 0.0  # on the stream, if there was one since the last report
+    heartbeat_sequence: int = 0  # of the unacknowledged heartbeat on the stream, or 0
+    answer_took_s: float = 0.0  # round-trip time on the stream, or 0 if nothing was answered since the last report
     acknowledged_s: float = -math.inf  # when the newest acknowledged heartbeat or report was sent
     opened_s: float = math.inf
     sequence: int = 0  # of the last report
-    sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))  # not acknowledged
-    changes_sequence: int = 0  # of the last one that was more than a heartbeat
+    # (sequence, send time) of each unacknowledged report
+    sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))
+    changes_sequence: int = 0  # of the last report that carried changes
     committed: trio.Event = field(default_factory=trio.Event)  # set when that report is committed
-    told_heartbeat_ms: int = 0  # by the leader
+    told_heartbeat_ms: int = 0  # the interval that the leader assigned, or 0 if it is not longer than configured
     shortened: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the wait for the next heartbeat
     instruction_count: int = 0
     pulse_key: bytes = field(default=b"", repr=False)
@@ -118,9 +119,11 @@ class LeaderConnection:
         host_count: Callable[[], int] = lambda: 0,
         relay_heard: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
-        """Takes `known_leader` from this host's own Raft node; `candidates` are other hosts to ask, best first.
-        `host_count` sets the heartbeat interval until a leader assigns one. `relay_heard` receives the id of the
-        relay between sites from the host that names the leader."""
+        """`known_leader` comes from this host's own Raft node. `candidates` returns other hosts to ask, best first.
+
+        `host_count` sets the heartbeat interval until a leader assigns one. `relay_heard` is called with the id of the
+        relay between sites, as reported by the host that names the leader.
+        """
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
@@ -138,10 +141,10 @@ class LeaderConnection:
         self._relay_heard = relay_heard
         self._configured_ms = heartbeat_ms
         self._configured_silence_ms_max = silence_ms_max
-        self._lengthened_ms = 0  # the heartbeat, where it is longer than configured
+        self._lengthened_ms = 0  # the heartbeat interval if it is longer than configured, else 0
         self._heartbeat_assigned = False
-        self._search: LeaderSearch  # from the start of `run`
-        self._fell_silent = False  # the last session
+        self._search: LeaderSearch  # set at the start of `run`
+        self._fell_silent = False  # whether the last session ended because the leader was silent
         self._successor: Leader | None = None  # named by another host while the leader was silent
 
     @property
@@ -163,7 +166,7 @@ class LeaderConnection:
         """Holds sessions, one after the other, until cancelled or stopped."""
         with self._running:
             async with trio.open_nursery() as nursery:
-                self._search = LeaderSearch(nursery, self._ask)
+                self._search = LeaderSearch(nursery, self._ask_for_leader)
                 await self._hold_sessions()
 
     def stop(self) -> None:
@@ -190,12 +193,12 @@ class LeaderConnection:
         """Returns a random delay, since all hosts lose their leader at once. After silence it is short: hosts notice
         that at different times, and have little time left."""
         if self._lengthened_ms and (failures or not self._fell_silent):
-            least_s = RETRY_S_MIN
-            most_s = self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
+            min_s = RETRY_S_MIN
+            max_s = self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
-            most_s = delay_after(failures + 1, RETRY_S_MIN, self._retry_s_max)
-            least_s = most_s / 2
-        return random.uniform(least_s, most_s)  # noqa: S311
+            max_s = delay_after(failures + 1, RETRY_S_MIN, self._retry_s_max)
+            min_s = max_s / 2
+        return random.uniform(min_s, max_s)  # noqa: S311
 
     def moved(self) -> None:
         """Ends the session because this host's address has changed; the next session reports the new one."""
@@ -203,21 +206,21 @@ class LeaderConnection:
         self._scope.cancel()
 
     async def _find(self) -> Leader | None:
-        if (found := await self._ask_all(self._candidates())) is None:
+        if (leader := await self._ask_all(self._candidates())) is None:
             self.error = "no host that can be reached knows of a leader"
-        return found
+        return leader
 
     async def _ask_all(self, candidates: list[Leader]) -> Leader | None:
         if self._retry_s_max == RETRY_S_USUAL and not self._lengthened_ms:
             return await self._search.ask_at_once(candidates, FIND_WAIT_S)
         return await self._search.ask_in_turn(candidates, max(FIND_WAIT_S, self._lengthened_ms / 2000), self.leader)
 
-    def _prepare_channel(self, to: Leader) -> None:
+    def _prepare_channel(self, peer: Leader) -> None:
         """Gives the handshake time in a large cluster, where all hosts connect at once. Repeats would add to that."""
         if self._lengthened_ms:
-            self._peers.channel(to.node_id, to.address, to.api_port, CONNECT_HEARTBEATS_MAX * self._lengthened_ms)
+            self._peers.channel(peer.node_id, peer.address, peer.api_port, CONNECT_HEARTBEATS_MAX * self._lengthened_ms)
 
-    async def _ask(self, candidate: Leader) -> Leader | None:
+    async def _ask_for_leader(self, candidate: Leader) -> Leader | None:
         self._prepare_channel(candidate)
         stub = self._peers.host(candidate.node_id, candidate.address, candidate.api_port)
         timeout_s = FIND_CALL_RETRIES * self._retry_s_max
@@ -240,24 +243,24 @@ class LeaderConnection:
         self.leader = leader
         if leader.node_id != self._node_id:
             self._prepare_channel(leader)
-        line = self._open_transport(leader)
+        transport = self._open_transport(leader)
         try:
             async with trio.open_nursery() as nursery:
                 self._scope = nursery.cancel_scope
-                session = _Session(line, nursery)
+                session = _Session(transport, nursery)
                 nursery.start_soon(self._watch_silence, session, leader)
-                nursery.start_soon(session.line.run)
+                nursery.start_soon(session.transport.run)
                 nursery.start_soon(self._end_with_leadership, leader, nursery.cancel_scope)
                 nursery.start_soon(self._send, session, nursery.cancel_scope)
                 await self._receive(session)
                 nursery.cancel_scope.cancel()
         except* BROKEN as group:
-            self._note(group.exceptions[0])
+            self._record_error(group.exceptions[0])
         finally:
             self.connected = False
         return trio.current_time() - session.opened_s >= self._retry_s_max - RETRY_S_USUAL
 
-    def _note(self, error: BaseException) -> None:
+    def _record_error(self, error: BaseException) -> None:
         self.error = (error.details() or error.code().name) if isinstance(error, grpc.aio.AioRpcError) else str(error)
         if isinstance(error, grpc.aio.AioRpcError | Refused):
             self._check_removed(error)
@@ -271,14 +274,14 @@ class LeaderConnection:
     async def _end_with_leadership(self, leader: Leader, scope: trio.CancelScope) -> None:
         while True:
             await self._leader_changed()
-            known = self._known_leader()
-            if known is not None and known != leader:
-                moved = known.node_id == leader.node_id
+            current = self._known_leader()
+            if current is not None and current != leader:
+                moved = current.node_id == leader.node_id
                 self.error = "the leader has another address now" if moved else "another host leads now"
                 scope.cancel()
 
     async def _receive(self, session: _Session) -> None:
-        while (instruction := await session.line.read()) is not None:
+        while (instruction := await session.transport.read()) is not None:
             self._note_heartbeat(session, instruction)
             self._note_heard(session)
             session.instruction_count += 1
@@ -319,18 +322,16 @@ class LeaderConnection:
         pauses = Backoff(max(RETRY_S_USUAL / 4, self._lengthened_ms / 2000), self._retry_s_max)
         while True:
             others = [candidate for candidate in self._candidates() if candidate != leader]
-            named = self._known_leader() or await self._ask_all(others)
-            if named not in (None, leader):
-                self._successor = named
+            named_leader = self._known_leader() or await self._ask_all(others)
+            if named_leader not in (None, leader):
+                self._successor = named_leader
                 return
             await trio.sleep(pauses.next())
 
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
         """Applies a shorter heartbeat interval at once, and a longer one from the report that confirms it."""
-        self._heartbeat_assigned, session.told_heartbeat_ms = (
-            True,
-            self._extended_heartbeat_ms(instruction.heartbeat_ms),
-        )
+        self._heartbeat_assigned = True
+        session.told_heartbeat_ms = self._extended_heartbeat_ms(instruction.heartbeat_ms)
         if session.told_heartbeat_ms < self._lengthened_ms:
             self._lengthened_ms = session.told_heartbeat_ms
             session.shortened.cancel()
@@ -380,7 +381,7 @@ class LeaderConnection:
         session.sent_s.append((session.sequence, now_s))
         report.kept_waiting = max(session.answer_took_s, now_s - session.sent_s[0][1]) >= self._heartbeat_s
         session.answer_took_s = 0.0
-        await session.line.write(report)
+        await session.transport.write(report)
 
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
         """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
@@ -421,7 +422,7 @@ class LeaderConnection:
         session.pulse_number += 1
         pulse = heartbeats.HeartbeatDatagram(session.pulse_number, session.sequence, session.instruction_count)
         data = heartbeats.write_heartbeat(session.pulse_key, self._node_id, pulse)
-        reply = await session.line.pulse(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
+        reply = await session.transport.pulse(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
         answer = heartbeats.read_answer(session.pulse_key, reply or b"")
         if answer == heartbeats.STUCK:
             self._fell_silent = True

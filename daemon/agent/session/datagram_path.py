@@ -1,6 +1,6 @@
-"""Tells a slow leader from a firewall that drops heartbeat datagrams. Pure.
+"""Distinguishes a slow leader from a firewall that drops heartbeat datagrams. Pure.
 
-Behind such a firewall, heartbeats must go on the stream at once. A slow leader would get slower from that.
+Behind such a firewall, heartbeats must be sent on the stream at once. But doing so would slow a slow leader further.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ import math
 
 from proto.process.backoff import Backoff
 
-WAIT_HEARTBEATS = 0.25  # for an answer that is on time
+WAIT_HEARTBEATS = 0.25  # an answer within this many heartbeats is on time
 GAP_HEARTBEATS_MAX = 2  # between two answers of a slow leader
-SLOW_HEARTBEATS = 30  # for which the leader counts as slow after a late answer
+SLOW_HEARTBEATS = 30  # how long the leader counts as slow after a late answer
 PAUSE_S_MIN = 4.0  # between tries while datagrams are dropped
 PAUSE_S_MAX = 120.0
 

@@ -15,7 +15,7 @@ import trio
 from proto.process.signals import Signal
 
 VOTERS_MAX = 7
-CANDIDATES_MAX = 16  # that are asked in one try
+CANDIDATES_MAX = 16  # hosts that are asked in one try
 
 
 @dataclass(frozen=True)
@@ -35,11 +35,11 @@ class LeaderSearch:
         self._ask = ask
         self._in_flight: set[Leader] = set()
         self._answered = Signal()
-        self._named: Leader | None = None
+        self._reported_leader: Leader | None = None
         self._generation = 0
 
     async def ask_at_once(self, candidates: list[Leader], wait_s: float) -> Leader | None:
-        """Takes the candidates best first."""
+        """Asks the best candidates and a sample of the rest in parallel. `candidates` is ordered best first."""
         others = candidates[VOTERS_MAX:]
         others = random.sample(others, min(len(others), CANDIDATES_MAX - VOTERS_MAX))
         return await self._ask_together(candidates[:VOTERS_MAX] + others, wait_s)
@@ -57,25 +57,25 @@ class LeaderSearch:
 
     def forget(self) -> None:
         """Discards the answers to all calls so far."""
-        self._named = None
+        self._reported_leader = None
         self._generation += 1
 
     async def _ask_together(self, candidates: list[Leader], wait_s: float) -> Leader | None:
-        if self._named is None:
-            asked = [candidate for candidate in candidates if candidate not in self._in_flight]
-            self._in_flight.update(asked)
-            for candidate in asked:
+        if self._reported_leader is None:
+            to_ask = [candidate for candidate in candidates if candidate not in self._in_flight]
+            self._in_flight.update(to_ask)
+            for candidate in to_ask:
                 self._nursery.start_soon(self._call, candidate, self._generation)
             with trio.move_on_after(wait_s):
-                while self._named is None and not self._in_flight.isdisjoint(asked):
+                while self._reported_leader is None and not self._in_flight.isdisjoint(to_ask):
                     await self._answered.next.wait()
-        if named := self._named:
+        if leader := self._reported_leader:
             self.forget()
-        return named
+        return leader
 
     async def _call(self, candidate: Leader, generation: int) -> None:
-        named = await self._ask(candidate)
+        leader = await self._ask(candidate)
         if generation == self._generation:
-            self._named = named or self._named
+            self._reported_leader = leader or self._reported_leader
         self._in_flight.discard(candidate)
         self._answered.set()

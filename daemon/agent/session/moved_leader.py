@@ -14,20 +14,21 @@ class MovedLeader:
     """Holds a leader's last announced address for a short time."""
 
     def __init__(self) -> None:
-        self._place: Leader | None = None
+        self._announced: Leader | None = None
         self._until_s = 0.0
         self._changed = Signal()
 
     def note(self, leader: Leader) -> None:
         """Records the address that the leader announced."""
-        self._place, self._until_s = leader, trio.current_time() + VALID_S_MAX
+        self._announced = leader
+        self._until_s = trio.current_time() + VALID_S_MAX
         self._changed.set()
 
     def resolve(self, known: Leader | None) -> Leader | None:
         """Returns the announced address if it is recent and `known` is not another leader, and otherwise `known`."""
-        if self._place is None or trio.current_time() > self._until_s:
+        if self._announced is None or trio.current_time() > self._until_s:
             return known
-        return self._place if known is None or known.node_id == self._place.node_id else known
+        return self._announced if known is None or known.node_id == self._announced.node_id else known
 
     async def wait_changed(self) -> None:
         """Returns when a leader has announced a new address."""

@@ -20,9 +20,9 @@ GONE = "who ran it has gone"
 class Attachment:
     """Tracks one task's client. `over` is set when attaching is no longer possible, for the reason in `problem`."""
 
-    made: trio.Event = field(default_factory=trio.Event)
+    made: trio.Event = field(default_factory=trio.Event)  # the container has been created
     attached: trio.Event = field(default_factory=trio.Event)
-    gone: trio.Event = field(default_factory=trio.Event)
+    gone: trio.Event = field(default_factory=trio.Event)  # the client has left
     over: trio.Event = field(default_factory=trio.Event)
     problem: str = ""
     exit_code: int = 0  # of a program that is not there or cannot be run; else 0
@@ -40,14 +40,14 @@ class Attachments:
         """Marks the container as created and waits for a client. Raises TaskFailure if none comes, or it has left."""
         attachment = self.of(task_id)
         attachment.made.set()
-        with trio.move_on_after(ATTACH_S_MAX) as waiting:
+        with trio.move_on_after(ATTACH_S_MAX) as timeout:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_cancel_after, attachment.gone, nursery.cancel_scope)
                 await attachment.attached.wait()
                 nursery.cancel_scope.cancel()
         if attachment.gone.is_set():
             raise TaskFailure(GONE)
-        if waiting.cancelled_caught:
+        if timeout.cancelled_caught:
             raise TaskFailure(f"no client attached to it within {ATTACH_S_MAX:.0f} s")
 
     async def wait_gone(self, task_id: str) -> None:

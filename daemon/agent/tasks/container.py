@@ -63,12 +63,12 @@ from storage import mount_plan
 from storage.errors import StorageFailure, VolumeFull
 from storage.volumes import LocalVolumes
 
-HOST_GATEWAY = "host-gateway"  # in extra_hosts: the host, whichever runs the task
+HOST_GATEWAY = "host-gateway"  # in extra_hosts, stands for the host that runs the task
 IDLE_POLL_S = 0.1
 ADMISSION_S_USUAL = 1.0
 LINGER_S = 1.2  # a first packet that got lost on its way here comes again after one second (RFC 6298)
 LINGER_ALONE_S = 0.3  # when no other task serves, some requests are lost anyway
-SHIMS_MAX = 4  # of one service on a host
+SHIMS_MAX = 4  # containerd shims per service on a host
 LABEL_TASK = "fairway.task"
 LABEL_SERVICE = "fairway.service"
 LABEL_APP = "fairway.app"
@@ -108,7 +108,7 @@ class ContainerHost:
         self._project_files = shipped
         self._view = view
         self._folders = folders
-        self._notes = SavedTaskState(folders.notes)
+        self._task_state = SavedTaskState(folders.notes)
         self._attachments = attachments
         self._guard = guard
         self._routes_ready = routes_ready
@@ -119,7 +119,7 @@ class ContainerHost:
         self._init_tasks = InitTasks(runtime, images, view)
         self._ipv6_servers = Ipv6Servers(network, runtime)
         self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
-        self._filled: dict[str, list[str]] = {}  # by task id
+        self._filled_targets: dict[str, list[str]] = {}  # by task id
         self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
         self.withdrawn = withdrawn
         self.changed = changed
@@ -142,17 +142,17 @@ class ContainerHost:
         if is_sealed(task.spec):
             raise TaskFailure("its variables cannot be decrypted; deploy the app again")
         task = expand_templates(task, self._view)
-        self._notes.note_creating(task.meta.id)
+        self._task_state.note_creating(task.meta.id)
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
-        shipped = await self._project_files.prepare(task, progress)
-        opened = await self._open_volumes(task, progress)
+        project_files = await self._project_files.prepare(task, progress)
+        open_volumes = await self._open_volumes(task, progress)
         progress("setting up its network and mounts")
-        request = with_volumes(await self._request(task, shipped, opened), opened)
+        request = with_volumes(await self._request(task, project_files, open_volumes), open_volumes)
         if task.spec.container.init_tasks:
             with self._runtime.hold_log(task.meta.id):
-                with trio.move_on_after(ADMISSION_S_USUAL):  # they may need others, as a migration does
+                with trio.move_on_after(ADMISSION_S_USUAL):  # init tasks may call other services, as a migration does
                     await self._admitted(task)
                 await self._init_tasks.run(task, request, progress)
                 await self._create(request, progress)
@@ -164,7 +164,7 @@ class ContainerHost:
             progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)
         await self._ipv6_servers.prepare(task)
-        self._notes.note_starting(task.meta.id)
+        self._task_state.note_starting(task.meta.id)
         progress("starting the container")
         return await self._runtime.start(task.meta.id)
 
@@ -173,7 +173,7 @@ class ContainerHost:
         await self._runtime.create(request)
 
     async def _request(
-        self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
+        self, task: objects.Task, project_files: Mapping[str, Path], open_volumes: Mapping[str, TaskVolume]
     ) -> ContainerRequest:
         spec = task.spec.container
         self._guard.check(task)
@@ -182,27 +182,26 @@ class ContainerHost:
             async with network_maker(task, self._runtime) as make:
                 namespace = await self._network.create_task_network(task.meta.id, task.address, make)
         owner = network_owner(task, self._view)
-        around = (
-            spec if owner is task else expand_templates(owner, self._view).spec.container
-        )  # DNS follows the network
-        hostname = host_name(around, owner)
-        names = ""
+        # DNS settings come from the task that owns the network namespace.
+        owner_spec = spec if owner is task else expand_templates(owner, self._view).spec.container
+        hostname = host_name(owner_spec, owner)
+        resolver_config = ""
         gateway = LOOPBACK
         if owner.spec.networks:
             gateway = GATEWAY_ADDRESS
-            names = self._network.resolv_conf(
-                task.app, around.dns_search, around.dns_options, own_servers=bool(around.dns_servers)
+            resolver_config = self._network.resolv_conf(
+                task.app, owner_spec.dns_search, owner_spec.dns_options, own_servers=bool(owner_spec.dns_servers)
             )
-        extra_hosts = [*around.extra_hosts, *(spec.extra_hosts if owner is not task else ())]
+        extra_hosts = [*owner_spec.extra_hosts, *(spec.extra_hosts if owner is not task else ())]
         files = etc_files.write(
             self._folders.files / task.meta.id,
-            names or resolv_conf(around),
+            resolver_config or resolv_conf(owner_spec),
             hostname,
             owner.address if owner.spec.networks else SELF,
             [(host.name, gateway if host.address == HOST_GATEWAY else host.address) for host in extra_hosts],
-            around.domainname,
+            owner_spec.domainname,
         )
-        mounts = await self._mounts(task, shipped, opened)
+        mounts = await self._mounts(task, project_files, open_volumes)
         secret_files, secret_variables = await self._secrets.prepare(task, self._folders.files / task.meta.id)
         return ContainerRequest(
             id=task.meta.id,
@@ -235,29 +234,29 @@ class ContainerHost:
 
     async def _open_volumes(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, TaskVolume]:
         """Opens the task's named volumes, waiting for those whose data is missing."""
-        opened = {}
+        open_volumes = {}
         for name, volume_id in volume_ids(task, self._view).items():
             if (volume := self._view.volume(volume_id)) is None:
                 raise TaskFailure(f"volume {name} is not on this host")
             progress(f"opening volume {name}")
-            opened[name] = await self._open_volume(task.meta.id, volume, progress)
-        return opened
+            open_volumes[name] = await self._open_volume(task.meta.id, volume, progress)
+        return open_volumes
 
     async def _mounts(
-        self, task: objects.Task, shipped: Mapping[str, Path], opened: Mapping[str, TaskVolume]
+        self, task: objects.Task, project_files: Mapping[str, Path], open_volumes: Mapping[str, TaskVolume]
     ) -> tuple[BindMount | TmpfsMount, ...]:
         """Prepares the mounts. As in Docker, a fresh volume starts with the image's content at its mount point.
-        `shipped` maps digests to the paths of project files."""
+        `project_files` maps digests to the paths of project files."""
         config = await self._runtime.images.config(task.image_digest)
         needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
         if not needs:
             return ()
-        devices = {name for name, opened_volume in opened.items() if opened_volume.is_device}
+        devices = {name for name, opened_volume in open_volumes.items() if opened_volume.is_device}
         needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
-        paths = {name: opened_volume.path for name, opened_volume in opened.items()}
+        paths = {name: opened_volume.path for name, opened_volume in open_volumes.items()}
         targets = anonymous_targets(task.spec.container.mounts, config.volumes)
         allowed = self._guard.mounts(task)
-        subpaths = self._mounted_subpaths() if shipped else {}
+        subpaths = self._mounted_subpaths() if project_files else {}
         if anonymous_ids := await self._anonymous.open(task, targets):
             self._keep_data.add(task.meta.id)
         try:
@@ -267,47 +266,47 @@ class ContainerHost:
                 needs,
                 volume_ids(task, self._view),
                 allowed,
-                shipped,
+                project_files,
                 anonymous_ids,
                 paths,
                 subpaths,
             )
             if await trio.to_thread.run_sync(has_empty_data, task.spec, prepared):
-                self._notes.note_new_volume(task.meta.id)
+                self._task_state.note_new_volume(task.meta.id)
             if fresh := [mount for mount in prepared if mount.wants_image_content]:
                 await self._runtime.images.with_files(
                     task.image_digest, partial(fill_from_image, fresh, task.image_digest)
                 )
         except VolumeFull as error:
-            for name, opened_volume in opened.items():
+            for name, opened_volume in open_volumes.items():
                 if opened_volume.path == error.path:
                     raise TaskFailure(
                         f"volume {name}: its files do not fit; {what_is_full(opened_volume.volume)}"
                     ) from error
             raise
-        for opened_volume in opened.values():
+        for opened_volume in open_volumes.values():
             await trio.to_thread.run_sync(opened_volume.set_owner)
         if volumes := {need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath}:
             mounted = [prepared_mount for prepared_mount in prepared if prepared_mount.target in volumes]
-            self._filled[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
+            self._filled_targets[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
 
     def _mounted_subpaths(self) -> dict[str, set[str]]:
         """Returns the subpaths that tasks of this host mount, or are about to, by volume id."""
-        found: dict[str, set[str]] = {}
+        subpaths: dict[str, set[str]] = {}
         for task in self._view.tasks:
-            parts = [mount for mount in task.spec.container.mounts if mount.subpath]
-            ids = volume_ids(task, self._view) if parts and not gone(task) else {}
-            for mount in parts:
+            subpath_mounts = [mount for mount in task.spec.container.mounts if mount.subpath]
+            ids = volume_ids(task, self._view) if subpath_mounts and not gone(task) else {}
+            for mount in subpath_mounts:
                 if mount.source in ids:
-                    found.setdefault(ids[mount.source], set()).add(posixpath.normpath(mount.subpath))
-        return found
+                    subpaths.setdefault(ids[mount.source], set()).add(posixpath.normpath(mount.subpath))
+        return subpaths
 
     def keeps_data(self, task: objects.Task) -> bool:
         return task.meta.id in self._keep_data
 
     def filled_targets(self, task: objects.Task) -> Sequence[str]:
-        return self._filled.get(task.meta.id, ())
+        return self._filled_targets.get(task.meta.id, ())
 
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
@@ -318,49 +317,51 @@ class ContainerHost:
             nursery.cancel_scope.cancel()
 
     async def _wait_ready(
-        self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
+        self, task: objects.Task, pid: int, last_readiness: Readiness, report: Callable[[Readiness], None]
     ) -> None:
         if task.spec.container.attached:
             await self._attachments.wait_gone(task.meta.id)
-            if task.spec.container.tty:  # as of a terminal that is closed
+            if task.spec.container.tty:  # hang up, as a closed terminal does
                 with contextlib.suppress(RuntimeFailure):
                     await self._runtime.signal(task.meta.id, "HUP")
             report(Readiness(False, message=GONE))
             return
-        if task.spec.container.post_start and not known.ready:
+        if task.spec.container.post_start and not last_readiness.ready:
             report(Readiness(False, message="running; its post_start hooks have not ended yet"))
             if problem := await self._hooks.post_start(task):
                 report(Readiness(False, message=problem))
                 return
         config = await self._runtime.images.config(task.image_digest)
-        own = task.spec.container.healthcheck if task.spec.container.HasField("healthcheck") else None
-        check = effective(own, config.healthcheck)
-        listeners = Listeners(self._network, task, pid, known, report)
+        service_check = task.spec.container.healthcheck if task.spec.container.HasField("healthcheck") else None
+        check = effective(service_check, config.healthcheck)
+        listeners = Listeners(self._network, task, pid, last_readiness, report)
 
-        async def reachable(tell: Callable[[Readiness], None]) -> None:
-            await listeners.wait(tell)
-            await self._wait_admitted(task, tell)
+        async def wait_reachable(report_readiness: Callable[[Readiness], None]) -> None:
+            await listeners.wait(report_readiness)
+            await self._wait_admitted(task, report_readiness)
 
-        def circumstances() -> excuses.CheckContext:
+        def check_context() -> excuses.CheckContext:
             if self._restore_gate.is_closed(task):
                 return excuses.CheckContext(is_restoring=True)
-            has_new_volume = self._notes.has_new_volume(task.meta.id)
+            has_new_volume = self._task_state.has_new_volume(task.meta.id)
             return excuses.observe(task, self._view, self._network, has_new_volume, listeners.all_silent)
 
-        find_excuse = excuses.Excuses(circumstances, known.ready or known.health in SEEN_READY).after_check
+        find_excuse = excuses.Excuses(
+            check_context, last_readiness.ready or last_readiness.health in SEEN_READY
+        ).after_check
         probes = task.spec.container.probes
-        way = self._way_into(task, pid)
+        target = self._probe_target(task, pid)
         async with trio.open_nursery() as nursery:
             await nursery.start(listeners.follow)
             if check is None and not task.spec.container.HasField("probes"):
-                if not known.ready:
-                    await reachable(listeners.report)
+                if not last_readiness.ready:
+                    await wait_reachable(listeners.report)
                 listeners.report(Readiness(ready=True))
                 await trio.sleep_forever()
-            await TaskProbes(probes, check, way, known, listeners.report, find_excuse).run(reachable)
+            await TaskProbes(probes, check, target, last_readiness, listeners.report, find_excuse).run(wait_reachable)
             nursery.cancel_scope.cancel()
 
-    def _way_into(self, task: objects.Task, pid: int) -> ProbeTarget:
+    def _probe_target(self, task: objects.Task, pid: int) -> ProbeTarget:
         async def connect(port: int) -> trio.abc.Stream:
             try:
                 return await self._network.inside.connect(pid, address_within(task), port)
@@ -374,9 +375,9 @@ class ContainerHost:
 
     async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
         """Waits until this host's firewall admits traffic to the task, or its first clients would be refused."""
-        with trio.move_on_after(ADMISSION_S_USUAL) as usual:
+        with trio.move_on_after(ADMISSION_S_USUAL) as timeout:
             await self._admitted(task)
-        if not usual.cancelled_caught:
+        if not timeout.cancelled_caught:
             return
         report(Readiness(False, message="running; this host's firewall does not let anyone reach it yet"))
         await self._admitted(task)
@@ -392,13 +393,13 @@ class ContainerHost:
 
     async def wait_idle(self, task: objects.Task, pid: int) -> None:
         if not task.spec.networks:
-            return  # the sockets there may be the whole host's
+            return  # without a network of its own, the sockets may be the whole host's
         with await self._network.inside.sockets(pid) as sockets:
-            while await trio.to_thread.run_sync(sockets.connected):  # noqa: ASYNC110 nothing tells of it
+            while await trio.to_thread.run_sync(sockets.connected):  # noqa: ASYNC110 no event to wait for
                 await trio.sleep(IDLE_POLL_S)
 
     async def reset_clients(self, task: objects.Task, pid: int) -> None:
-        if task.spec.networks:  # else the sockets there may be the whole host's
+        if task.spec.networks:  # without a network of its own, the sockets may be the whole host's
             await self._network.reset_clients(task.service_id, task.address, pid)
 
     async def stop(self, task: objects.Task) -> ObservedContainer | None:
@@ -450,7 +451,7 @@ class ContainerHost:
         await self._remove_container(task, keeps_layer)
         await self._volumes.release(task.meta.id)
         await self._anonymous.close(task)
-        self._filled.pop(task.meta.id, None)
+        self._filled_targets.pop(task.meta.id, None)
         self._keep_data.discard(task.meta.id)
         self._folders.remove(task.meta.id)
         self._secrets.remove(task.meta.id)
@@ -460,8 +461,11 @@ class ContainerHost:
 
 
 def shim_group(task: objects.Task) -> str:
-    """Returns the key of the task's shim. Tasks of a service share shims to save processes. A shim creates
-    containers serially, so there is one per concurrent start. Versions with different isolation do not share."""
+    """Returns the key of the task's containerd shim.
+
+    Tasks of a service share shims to save processes. A shim creates containers serially, so there is one per concurrent
+    start. Versions with different isolation do not share.
+    """
     isolation = task.spec.container.isolation
     parts = [task.meta.tenant, task.app, task.service, str(task.slot % SHIMS_MAX), isolation.runtime]
     return ":".join([*parts, "user" if isolation.user_namespace else ""])  # no name contains a colon

@@ -32,11 +32,11 @@ from runtime.runtime import Runtime
 
 logger = logging.getLogger(__name__)
 
-LABEL_DEBUG = "fairway.debug"  # the id of the task
+LABEL_DEBUG = "fairway.debug"  # its value is the id of the task that is being debugged
 AT_ONCE_MAX = 8
-MEMORY_BYTES_MAX = 256 << 20  # of one
-SPARE_BYTES_MIN = 128 << 20  # of the host's memory, beside that
-IMAGE_WAIT_S_MAX = 10.0  # the host may have yet to hear of an image that has just been pulled
+MEMORY_BYTES_MAX = 256 << 20  # memory limit of one debug container
+SPARE_BYTES_MIN = 128 << 20  # host memory that must stay free in addition to that
+IMAGE_WAIT_S_MAX = 10.0  # this host may not have heard of a freshly pulled image yet
 POLL_INTERVAL_S = 0.1
 CLEAN_INTERVAL_S = 60.0
 REMOVE_S_MAX = 30.0
@@ -48,14 +48,14 @@ class DebugContainers:
         self._images = images
         self._view = view
         self._folders = folders
-        self._open: set[str] = set()
+        self._active_ids: set[str] = set()
 
     async def run(self) -> None:
         """Removes abandoned debug containers, mainly those of an earlier daemon, until cancelled."""
         while True:
             try:
                 for container in await self.runtime.list():
-                    if LABEL_DEBUG in container.labels and container.id not in self._open:
+                    if LABEL_DEBUG in container.labels and container.id not in self._active_ids:
                         logger.info("removing container %s: whoever debugged has gone", container.id)
                         await self.runtime.delete(container.id)
             except RuntimeFailure as error:
@@ -64,7 +64,7 @@ class DebugContainers:
 
     async def make(self, start: ExecStart, progress: Callable[[str], None]) -> str:
         """Creates a container, unstarted, and returns its id for a later `remove`. Raises Refused, RuntimeFailure."""
-        if len(self._open) >= AT_ONCE_MAX:
+        if len(self._active_ids) >= AT_ONCE_MAX:
             raise Refused(f"{AT_ONCE_MAX} tasks of this host are being debugged already", Kind.EXHAUSTED)
         available_bytes, _ = await trio.to_thread.run_sync(memory_bytes)
         if available_bytes < MEMORY_BYTES_MAX + SPARE_BYTES_MIN:
@@ -74,7 +74,7 @@ class DebugContainers:
                 Kind.EXHAUSTED,
             )
         container_id = f"debug-{random.getrandbits(64):016x}"
-        self._open.add(container_id)
+        self._active_ids.add(container_id)
         try:
             await self._make(container_id, start, progress)
         except BaseException:
@@ -89,7 +89,7 @@ class DebugContainers:
                 await self.runtime.delete(container_id)
             except RuntimeFailure as error:
                 logger.warning("container %s: %s", container_id, error)
-        self._open.discard(container_id)
+        self._active_ids.discard(container_id)
 
     async def _make(self, container_id: str, start: ExecStart, progress: Callable[[str], None]) -> None:
         task = next((task for task in self._view.tasks if task.meta.id == start.task_id), None)
@@ -99,7 +99,7 @@ class DebugContainers:
             process_id = await self.runtime.init_pid(task.meta.id)
         except NotFound as error:
             raise Refused("the task is no longer running on its host", Kind.NOT_FOUND) from error
-        await self._wait_known(start.debug.image_digest)
+        await self._wait_for_image(start.debug.image_digest)
         try:
             await self._images.ensure(start.debug.image_digest, start.debug.image, progress)
         except TaskFailure as failure:
@@ -114,11 +114,11 @@ class DebugContainers:
                 hostname=host_name(expand_templates(task, self._view).spec.container, task),
                 files=self._files(task.meta.id),
                 joined=Joins(task.meta.id, joining.ALL),
-                confined=apparmor.confines(process_id),  # else it could not look at the task's processes
+                confined=apparmor.confines(process_id),  # must match the task, or it could not inspect its processes
             )
         )
 
-    async def _wait_known(self, digest: str) -> None:
+    async def _wait_for_image(self, digest: str) -> None:
         with trio.move_on_after(IMAGE_WAIT_S_MAX):
             while all(image.manifest_digest != digest for image in self._view.images):  # noqa: ASYNC110
                 await trio.sleep(POLL_INTERVAL_S)

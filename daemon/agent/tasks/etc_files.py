@@ -25,7 +25,7 @@ _FIXED_HOSTS = (
 class TaskFolders:
     """Names the two folders that hold a subfolder for each task id."""
 
-    notes: Path  # in memory: what has been done for the task; an earlier version kept the files there, too
+    notes: Path  # in memory: marker files of the task; an earlier version kept the /etc files there too
     files: Path  # on disk: root in a container can grow these files without limit, and memory is shared
 
     @classmethod
@@ -57,7 +57,7 @@ def write(
     extra_hosts: Sequence[tuple[str, str]] = (),
     domainname: str = "",
 ) -> tuple[BindMount, ...]:
-    """Writes the files below `folder` and gives the mounts for them. Raises OSError."""
+    """Writes the files below `folder` and returns the mounts for them. Raises OSError."""
     full_name = f"{hostname}.{domainname}" if domainname else hostname
     names = " ".join(dict.fromkeys([full_name, full_name.partition(".")[0], hostname]))
     folder.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,7 @@
-"""Decides when a task runs on although its health check fails, because a restart would do harm or could not help."""
+"""Decides when a task keeps running although its health check fails.
+
+An *excuse* is a reason not to replace the task, because a restart would do harm or could not help.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +16,15 @@ from net.network import Network
 from proto.objects_pb2 import Task
 from runtime.health.healthcheck import Excuse
 
-STARTING_S_MAX = 240.0  # then a task that has never been healthy fails its release, even if it runs on
-NEVER_HEALTHY_S_MAX = 600.0  # then it is replaced, unless it fills a new volume
+STARTING_S_MAX = 240.0  # after this, a never-healthy task fails its release, even if it keeps running
+NEVER_HEALTHY_S_MAX = 600.0  # after this, it is replaced, unless it is filling a new volume
 
 
 @dataclass(frozen=True)
 class CheckContext:
     """Describes a task's surroundings at one check. The sets have names of direct and indirect dependencies."""
 
-    down: frozenset[str] = frozenset()  # also those that have completed
+    down: frozenset[str] = frozenset()  # dependencies without a ready task, including completed ones
     starting: frozenset[str] = frozenset()  # those of `down` that have a task
     is_alone: bool = True  # no task of its own service is ready
     is_restoring: bool = False  # a failure ends the restore, and brings the old data back
@@ -43,18 +46,18 @@ def observe(task: Task, view: HostView, network: Network, has_new_volume: bool, 
     )
 
 
-def excuse_at_start(around: CheckContext, age_s: float) -> Excuse | None:
+def excuse_at_start(context: CheckContext, age_s: float) -> Excuse | None:
     """Returns the excuse of a task that has never been healthy. Pure."""
     is_early = age_s < STARTING_S_MAX
-    if around.has_new_volume:
-        return Excuse("it may still be filling its new volume", is_early and around.is_alone)
-    if around.down and (around.starting or age_s < NEVER_HEALTHY_S_MAX):
-        return Excuse(_is_down(around.down), is_early and bool(around.starting))
+    if context.has_new_volume:
+        return Excuse("it may still be filling its new volume", is_early and context.is_alone)
+    if context.down and (context.starting or age_s < NEVER_HEALTHY_S_MAX):
+        return Excuse(_is_down(context.down), is_early and bool(context.starting))
     if age_s >= NEVER_HEALTHY_S_MAX:
         return None
-    if around.all_ports_silent:
+    if context.all_ports_silent:
         return Excuse("it does not listen yet", is_early)
-    return None if around.is_restoring else Excuse("it may still be starting", is_last_resort=True)
+    return None if context.is_restoring else Excuse("it may still be starting", is_last_resort=True)
 
 
 class Excuses:
@@ -64,21 +67,22 @@ class Excuses:
         self._observe = observe
         self._was_healthy = was_healthy
         self._began_s = trio.current_time()
-        self._needless: frozenset[str] = frozenset()  # dependencies without which the last two good checks passed
-        self._absent: frozenset[str] | None = None  # at the last good check; one may pass just as its dependency ends
+        self._optional: frozenset[str] = frozenset()  # dependencies without which the last two good checks passed
+        # Dependencies without any task at the last good check. A check may pass just as its dependency ends.
+        self._absent: frozenset[str] | None = None
 
     def after_check(self, passed: bool) -> Excuse | None:
-        around = self._observe()
+        context = self._observe()
         if passed:
             self._was_healthy = True
-            absent = around.down - around.starting
-            self._needless = absent if self._absent is None else absent & self._absent
+            absent = context.down - context.starting
+            self._optional = absent if self._absent is None else absent & self._absent
             self._absent = absent
             return None
         if not self._was_healthy:
-            return excuse_at_start(around, trio.current_time() - self._began_s)
-        missed = around.down - self._needless
-        return Excuse(_is_down(missed)) if missed else None
+            return excuse_at_start(context, trio.current_time() - self._began_s)
+        missing = context.down - self._optional
+        return Excuse(_is_down(missing)) if missing else None
 
 
 def _is_down(names: frozenset[str]) -> str:

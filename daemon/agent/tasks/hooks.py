@@ -19,10 +19,10 @@ from spec.formatting import program_text
 
 logger = logging.getLogger(__name__)
 
-POST_START_S_MAX = 600.0  # of one hook
-HAND_OVER_S_MAX = 300.0  # of one run of the command
-END_SEEN_S = 0.5  # within which the end of the container is noticed, which ends its hooks too
-OUTPUT_BYTES_MAX = 4096  # the last ones are kept
+POST_START_S_MAX = 600.0  # timeout of one hook
+HAND_OVER_S_MAX = 300.0  # timeout of one run of the command
+END_SEEN_S = 0.5  # time to notice that the container has exited, which ends its hooks too
+OUTPUT_BYTES_MAX = 4096  # only the end of the output is kept
 MESSAGE_CHARACTERS_MAX = 200
 STARTED = "post_start.done"
 STOPPING = "pre_stop.begun"
@@ -38,8 +38,8 @@ class TaskHooks:
     async def post_start(self, task: objects.Task) -> str:
         """Runs the hooks in order unless they have already succeeded. Returns why one failed, or ""."""
         hooks = task.spec.container.post_start
-        done = self._folder / task.meta.id / STARTED
-        if not hooks or done.exists():
+        marker = self._folder / task.meta.id / STARTED
+        if not hooks or marker.exists():
             return ""
         for number, hook in enumerate(hooks, 1):
             problem = f"it has not ended within {POST_START_S_MAX:.0f} s"
@@ -48,24 +48,24 @@ class TaskHooks:
             if problem:
                 await trio.sleep(END_SEEN_S)  # the caller is cancelled if the container itself has exited
                 return f"post_start hook {_format_hook(number, hook, len(hooks))} failed: {problem}"
-        done.touch()
+        marker.touch()
         return ""
 
     async def pre_stop(self, task: objects.Task, grace_ms: int) -> int:
         """Runs the hooks in order within the grace period, unless an earlier stop started them, and returns the
         milliseconds taken. A failed hook does not prevent the stop."""
         hooks = task.spec.container.pre_stop
-        begun = self._folder / task.meta.id / STOPPING
-        if not hooks or begun.exists():
+        marker = self._folder / task.meta.id / STOPPING
+        if not hooks or marker.exists():
             return 0
-        begun.touch()
+        marker.touch()
         began_s = trio.current_time()
-        with trio.move_on_after(grace_ms / 1000) as within:
+        with trio.move_on_after(grace_ms / 1000) as timeout:
             for number, hook in enumerate(hooks, 1):
                 if problem := await self._run(task, hook):
                     label = _format_hook(number, hook, len(hooks))
                     logger.warning("task %s: pre_stop hook %s failed: %s", task.meta.name, label, problem)
-        if within.cancelled_caught:
+        if timeout.cancelled_caught:
             logger.warning("task %s: its pre_stop hooks took all of its grace period", task.meta.name)
         return round(1000 * (trio.current_time() - began_s))
 
@@ -90,10 +90,10 @@ class TaskHooks:
             return printable(str(error))
         if code == 0:
             return ""
-        last = output.decode(errors="replace").strip().rpartition("\n")[2].strip()
-        return f"exit code {code}" + (f": {printable(last)[:MESSAGE_CHARACTERS_MAX]}" if last else "")
+        last_line = output.decode(errors="replace").strip().rpartition("\n")[2].strip()
+        return f"exit code {code}" + (f": {printable(last_line)[:MESSAGE_CHARACTERS_MAX]}" if last_line else "")
 
 
 def _format_hook(number: int, hook: objects.Hook, count: int) -> str:
-    shown = program_text(hook.command)
-    return f"{number} of {count} ({shown})" if count > 1 else f"({shown})"
+    command = program_text(hook.command)
+    return f"{number} of {count} ({command})" if count > 1 else f"({command})"

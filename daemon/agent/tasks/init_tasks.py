@@ -27,7 +27,7 @@ from runtime.runtime import Runtime
 
 logger = logging.getLogger(__name__)
 
-LABEL_INIT = "fairway.init"  # number, from 1
+LABEL_INIT = "fairway.init"  # its value is the init task's number, from 1
 
 
 class InitTasks:
@@ -37,16 +37,16 @@ class InitTasks:
         self._view = view
 
     async def run(self, task: objects.Task, request: ContainerRequest, progress: Callable[[str], None]) -> None:
-        """Returns when all have succeeded; `request` is that of the task. Raises TaskFailure, RuntimeFailure."""
-        await self.remove(task)  # what an earlier daemon has left
-        wanted = task.spec.container.init_tasks
-        for number, init in enumerate(wanted, 1):
+        """Runs the init tasks in order. `request` is that of the main container. Raises TaskFailure, RuntimeFailure."""
+        await self.remove(task)  # leftovers of an earlier daemon
+        init_tasks = task.spec.container.init_tasks
+        for number, init in enumerate(init_tasks, 1):
             image = init.image or task.spec.container.image
-            name = f"init task {number} of {len(wanted)} ({image})"
+            name = f"init task {number} of {len(init_tasks)} ({image})"
             digest = self._digest(task, init, name)
             await self._images.ensure(digest, image, progress)
             progress(f"{name} runs")
-            own = dataclasses.replace(
+            init_request = dataclasses.replace(
                 request,
                 id=log_ids.of_init(task.meta.id, number),
                 image_digest=digest,
@@ -54,11 +54,11 @@ class InitTasks:
                 spec=spec_of(task.spec.container, init),
                 labels={**request.labels, LABEL_INIT: str(number)},
             )
-            ended = await self._run_one(own, request.spec.stop_grace_ms)
-            if ended.out_of_memory:
+            result = await self._run_one(init_request, request.spec.stop_grace_ms)
+            if result.out_of_memory:
                 raise TaskFailure(f"{name} ran out of memory: it used more than the memory limit")
-            if ended.exit_code != 0:
-                raise TaskFailure(f"{name} ended with exit code {ended.exit_code}; fairway logs has what it said")
+            if result.exit_code != 0:
+                raise TaskFailure(f"{name} ended with exit code {result.exit_code}; fairway logs has what it said")
 
     async def remove(self, task: objects.Task) -> None:
         """Removes the task's init containers, if any exist."""
@@ -82,14 +82,14 @@ class InitTasks:
         try:
             await self._runtime.stop(container_id, "SIGTERM", grace_ms)
         except NotFound:
-            return  # it has not begun
+            return  # it never started
         except RuntimeFailure as error:
             logger.warning("container %s: %s", container_id, error)
 
     async def _delete(self, container_id: str) -> None:
         try:
             await self._runtime.delete(container_id)
-        except RuntimeFailure as error:  # what is left goes with the task
+        except RuntimeFailure as error:  # any leftover is removed with the task
             logger.warning("container %s: %s", container_id, error)
 
     def _digest(self, task: objects.Task, init: objects.InitTask, name: str) -> str:
@@ -97,11 +97,11 @@ class InitTasks:
             return task.image_digest
         if init.image_digest:
             return init.image_digest
-        wanted = normalise_reference(init.image)
-        named = {scope_of(image): image for image in self._view.images if image.meta.name == wanted}
+        reference = normalise_reference(init.image)
+        images_by_scope = {scope_of(image): image for image in self._view.images if image.meta.name == reference}
         for scope in (ImageScope(tenant_of(task), task.app), ImageScope(tenant_of(task)), SHARED):
-            if scope in named:
-                return named[scope].manifest_digest
+            if scope in images_by_scope:
+                return images_by_scope[scope].manifest_digest
         raise TaskFailure(f"{name}: its image is not in the cluster: load it with `fairway image load FILE`")
 
 

@@ -1,4 +1,4 @@
-"""Keeps servers that listen only on IPv6 within reach, although clients try IPv4 first and nginx gets nothing else.
+"""Keeps IPv6-only servers reachable, although clients try IPv4 first and nginx is given only IPv4 addresses.
 
 The server's host reports it (listeners.py). Its clients then try IPv6 first, and its names have both addresses for
 nginx too. Since nginx resolves names only when it reads its configuration, it is reloaded if it started before that.
@@ -30,36 +30,38 @@ class Ipv6Servers:
     def __init__(self, network: Network, runtime: Runtime) -> None:
         self._network = network
         self._runtime = runtime
-        self._known: dict[str, set[str]] = {}  # id of an nginx task -> services whose IPv6 addresses it has got
+        self._resolved_services: dict[
+            str, set[str]
+        ] = {}  # id of an nginx task -> services whose IPv6 addresses it has got
 
     async def prepare(self, task: Task) -> None:
         """Adapts a task that is about to start."""
-        await self._order_families(task)
+        await self._prefer_ipv6_if_needed(task)
         if task.runs_nginx:
-            self._known[task.meta.id] = self._ipv6_only_peers(task)
+            self._resolved_services[task.meta.id] = self._ipv6_only_peers(task)
 
     def forget(self, task_id: str) -> None:
-        self._known.pop(task_id, None)
+        self._resolved_services.pop(task_id, None)
 
     async def follow(self, task: Task) -> None:
         """Adapts a running task to such servers as they appear."""
-        ordered_at: int | None = None  # the network's `mend_count`
+        preferred_at: int | None = None  # the network's `mend_count` when the preference was last set
         while True:
             changed = self._network.ipv6_needs_changed.next
             mend_count = self._network.mend_count
-            if ordered_at != mend_count and await self._order_families(task):
-                ordered_at = mend_count
+            if preferred_at != mend_count and await self._prefer_ipv6_if_needed(task):
+                preferred_at = mend_count
             if task.runs_nginx:
                 servers = self._ipv6_only_peers(task)
-                if servers - self._known.get(task.meta.id, set()):
+                if servers - self._resolved_services.get(task.meta.id, set()):
                     await self._reload(task)
-                self._known[task.meta.id] = servers
+                self._resolved_services[task.meta.id] = servers
             await changed.wait()
 
     def _ipv6_only_peers(self, task: Task) -> set[str]:
         return self._network.ipv6_only_services(task.networks) - {task.service_id}
 
-    async def _order_families(self, task: Task) -> bool:
+    async def _prefer_ipv6_if_needed(self, task: Task) -> bool:
         """Lets the task try IPv6 first if it needs that, and returns whether this was done."""
         if task.spec.networks and self._network.needs_ipv6(task.service_id, task.networks):
             try:

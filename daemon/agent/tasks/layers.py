@@ -17,7 +17,7 @@ from storage.errors import StorageFailure
 
 logger = logging.getLogger(__name__)
 
-PAUSE_S = 1.0  # tasks end many at a time
+PAUSE_S = 1.0  # before a pass, since tasks end in batches
 RETRY_S = 60.0
 
 
@@ -38,11 +38,11 @@ class LayerRemover:
             await trio.sleep(PAUSE_S)
             self._wake = trio.Event()
             try:
-                kept = await self._runtime.layers.kept() if self._view.complete else set()
-                for layer in sorted(kept - self._needed_layers()):
+                kept_layers = await self._runtime.layers.kept() if self._view.complete else set()
+                for layer in sorted(kept_layers - self._needed_layers()):
                     await self._runtime.layers.release(layer)
                 for key, item in [item for item in self._view.items_of("log") if item[1].layer_left_behind]:
-                    if item.kept_layer in kept:
+                    if item.kept_layer in kept_layers:
                         with suppress(NotFound):
                             if (folder := await self._runtime.layers.folder(item.kept_layer)) is not None:
                                 await save(key.removeprefix("log/"), folder)

@@ -29,23 +29,28 @@ Report = Callable[[Readiness], None]
 
 
 class Listeners:
-    """Adds what it knows of the ports to each readiness that passes through its `report`."""
+    """Adds the state of the task's ports to each `Readiness` that passes through `report`.
 
-    def __init__(self, network: Network, task: Task, pid: int, known: Readiness, report: Report) -> None:
+    A *silent* port is one that the service declares and the task does not answer on.
+    """
+
+    def __init__(self, network: Network, task: Task, pid: int, last_readiness: Readiness, report: Report) -> None:
         self._network = network
         self._task = task
         self._pid = pid
         self._report = report
-        self._last = known
-        self._ports = known.ports or Ports()
-        # Those who share its network may start, and listen, only once it is ready.
+        self._last = last_readiness
+        self._ports = last_readiness.ports or Ports()
+        # Tasks that share its network start only once it is ready, and they may be the ones that listen.
         self._declared = frozenset(() if task.spec.container.network_shared else declared_tcp_ports(task.spec))
         is_server = self._declared or (
             self._ports.listens and task.spec.networks and not task.spec.container.network_shared
         )
-        self._waited = known.ready or task.spec.container.probes.HasField("ready") or not is_server
+        self._wait_done = last_readiness.ready or task.spec.container.probes.HasField("ready") or not is_server
         # The members of a cluster must reach each other before any is healthy. Explicit probes decide alone.
-        self._is_starting = not (known.ready or task.status.up_unix_ms or task.spec.container.HasField("probes"))
+        self._is_starting = not (
+            last_readiness.ready or task.status.up_unix_ms or task.spec.container.HasField("probes")
+        )
         self._listens = False
         self._sockets: TaskSockets | None = None
 
@@ -53,15 +58,15 @@ class Listeners:
     def all_silent(self) -> bool:
         return bool(self._declared) and self._declared <= self._ports.silent
 
-    def report(self, now: Readiness) -> None:
-        self._last = now
+    def report(self, readiness: Readiness) -> None:
+        self._last = readiness
         self._poll()
-        self._is_starting = self._is_starting and not now.ready
-        self._report(replace(now, ports=self._ports, starting=self._is_starting and self._listens))
+        self._is_starting = self._is_starting and not readiness.ready
+        self._report(replace(readiness, ports=self._ports, starting=self._is_starting and self._listens))
 
     async def wait(self, report: Report) -> None:
         """Waits for the ports that the task is expected to listen on. A ready probe decides without them."""
-        if self._waited:
+        if self._wait_done:
             return
         poll_s = POLL_S_MIN
         since_s: dict[tuple[frozenset[int], bool], float] = {}
@@ -79,7 +84,7 @@ class Listeners:
         self._ports = replace(
             self._ports, silent=self._declared - answering, untried=frozenset(), listens=bool(answering)
         )
-        self._waited = True
+        self._wait_done = True
 
     async def follow(self, task_status: trio.TaskStatus[None]) -> None:
         """Reports the ports that take only IPv6, and the silent ones that begin to answer."""
@@ -99,7 +104,10 @@ class Listeners:
         return SETTLED_POLL_S if age_s >= SETTLED_AFTER_S and not self._ports.silent else ticker.IDLE_INTERVAL_S
 
     def _poll(self) -> bool:
-        """Returns whether anything has changed. While nothing listens, the last families hold, or the predecessor's."""
+        """Polls the sockets, and returns whether anything has changed.
+
+        While nothing listens, the address families stay as they were last seen, or as the task's predecessor had them.
+        """
         before = self._ports, self._listens
         with contextlib.suppress(NetworkError, OSError):
             if self._sockets and self._task.spec.networks and (ports := self._sockets.ip_versions()):
@@ -108,7 +116,7 @@ class Listeners:
                 ipv4_only = all(ip_versions == {4} for ip_versions in versions)
                 self._ports = replace(self._ports, ipv6_only={6} in versions, ipv4_only=ipv4_only, listens=listens)
                 self._listens = True
-            if self._sockets and self._waited and self._ports.silent:
+            if self._sockets and self._wait_done and self._ports.silent:
                 self._ports = replace(self._ports, silent=self._ports.silent - self._answering_ports(self._sockets))
         return (self._ports, self._listens) != before
 

@@ -9,7 +9,7 @@ from daemon.state.succession import default_hostname
 from proto import objects_pb2 as objects
 
 LOOPBACK = "127.0.0.1"
-SELF = "127.0.1.1"  # of a host name that no other address stands for (Debian Reference, 5.1.1)
+SELF = "127.0.1.1"  # the address for a host name that has no other (Debian Reference, 5.1.1)
 RESOLV_CONF = Path("/etc/resolv.conf")
 
 
@@ -27,10 +27,10 @@ def resolv_conf(spec: objects.ContainerSpec, path: Path = RESOLV_CONF) -> str:
     """Returns the host's resolv.conf with the service's overrides, or "" without a network. Raises OSError."""
     if not spec.host_network:
         return ""
-    said = {
+    overrides = {
         "nameserver": [f"nameserver {server}" for server in spec.dns_servers],
         "search": [f"search {' '.join(spec.dns_search)}"] if spec.dns_search else [],
         "options": [f"options {' '.join(spec.dns_options)}"] if spec.dns_options else [],
     }
-    kept = [line for line in path.read_text().splitlines() if not said.get((line.split() or [""])[0])]
-    return "\n".join([*kept, *(line for lines in said.values() for line in lines)]) + "\n"
+    host_lines = [line for line in path.read_text().splitlines() if not overrides.get((line.split() or [""])[0])]
+    return "\n".join([*host_lines, *(line for lines in overrides.values() for line in lines)]) + "\n"

@@ -30,13 +30,15 @@ class HostGuard:
 
     def __init__(self, view: HostView, own: objects.HostPermissions) -> None:
         self._view = view
-        self._own = own
+        self._host_permissions = own
 
     def check(self, task: objects.Task) -> None:
         """Raises TaskFailure if the task asks for something that it is not permitted."""
         permissions = self._permissions()
         requester = Requester.of(task)
-        missing = denied_access(required_access(task.spec.container), requester, task.node_id, self._own, permissions)
+        missing = denied_access(
+            required_access(task.spec.container), requester, task.node_id, self._host_permissions, permissions
+        )
         if missing:
             needed = " or ".join(f"{access.description} (`{access.command(requester)}`)" for access in missing)
             raise TaskFailure(f"this host does not let it {needed}")
@@ -53,7 +55,9 @@ class HostGuard:
     def own_log_receiver(self, task: objects.Task) -> bool:
         """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
         access = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
-        return not denied_access([access], Requester.of(task), task.node_id, self._own, self._permissions())
+        return not denied_access(
+            [access], Requester.of(task), task.node_id, self._host_permissions, self._permissions()
+        )
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
         """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
@@ -73,14 +77,16 @@ class HostGuard:
         return pools_of(cluster.network) if cluster is not None and Requester.of(task).is_strict else ()
 
     def mounts(self, task: objects.Task) -> AllowedPaths:
-        found = self._paths(task, MOUNT)
+        """Returns the host paths that the task may mount."""
+        paths = self._paths(task, MOUNT)
         return AllowedPaths(
-            tuple(path for path, read_only in found if not read_only),
-            tuple(path for path, read_only in found if read_only),
+            tuple(path for path, read_only in paths if not read_only),
+            tuple(path for path, read_only in paths if read_only),
             configured=task.permission_scope == ANY_SCOPE,
         )
 
     def devices(self, task: objects.Task) -> tuple[Path, ...]:
+        """Returns the host devices that the task may use."""
         return tuple(path for path, _ in self._paths(task, DEVICE))
 
     def _paths(self, task: objects.Task, kind: objects.Permission.Kind.ValueType) -> list[tuple[Path, bool]]:

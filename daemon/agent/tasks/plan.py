@@ -38,7 +38,7 @@ class Observation:
     container: Container
     cleaned: bool  # container, network and files are known to be removed
     withdrawn: bool  # no balancer sends new connections any more, or the wait for that is over
-    failing: bool  # it must end here: its health check failed
+    failing: bool  # the host must end it, for example because its health check failed
     restarting: bool = False  # its host has decided to start it again
 
 

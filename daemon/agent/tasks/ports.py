@@ -1,7 +1,7 @@
 """Decides for how long a task's declared ports hold back its readiness. Pure.
 
 Files often list a port that the program does not use, so only the ports on which the task's predecessor answered are
-required (daemon/state/succession.py). The others get a while, and then count as silent.
+required (daemon/state/succession.py). The others are waited for briefly, and then count as *silent*.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from daemon.state.services import declared_tcp_ports
 from proto.objects_pb2 import ServiceSpec
 
-# Each counts from when the task last began to answer on a declared port, or on its first other one.
+# Each timeout counts from when the task last began to answer on a declared port, or on its first undeclared one.
 FURTHER_PORT_S_MAX = 5.0
 FIRST_PORT_S_MAX = 240.0  # it may be a slow server, and no client would gain from a shorter wait
 FIRST_DECLARED_PORT_S_MAX = 20.0
@@ -28,8 +28,8 @@ class Ports:
     silent: frozenset[int] = frozenset()
     untried: frozenset[int] = frozenset()
     ipv6_only: bool = False  # one of its ports, declared or not, takes no IPv4
-    ipv4_only: bool = False  # none takes IPv6
-    listens: bool = False  # on any TCP port, or is expected to
+    ipv4_only: bool = False  # none of its ports takes IPv6
+    listens: bool = False  # it listens on any TCP port, or is expected to
 
 
 @dataclass(frozen=True)

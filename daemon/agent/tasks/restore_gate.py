@@ -25,9 +25,9 @@ Report = Callable[[Readiness], None]
 class Stage:
     """Describes a volume's restored data, staged beside the old data."""
 
-    service_ids: frozenset[str]  # whose tasks start on them; others wait for the end of the restore
+    service_ids: frozenset[str]  # services whose tasks start on the staged data; others wait for the restore to end
     folder: Path | None = None  # None: all tasks wait
-    task_ids: set[str] = field(default_factory=set)  # that have had the folder
+    task_ids: set[str] = field(default_factory=set)  # tasks that were given the folder
 
 
 class RestoreGate:
@@ -44,9 +44,9 @@ class RestoreGate:
         """Opens a volume for a task: its own data, or those of a staged restore. A task that has to wait does so
         before it opens the volume, which can then grow offline."""
         await self._wait_for_turn(task_id, volume, progress)
-        opened = await self._open_volume(task_id, volume, progress)
+        task_volume = await self._open_volume(task_id, volume, progress)
         folder = await self._wait_for_turn(task_id, volume, progress)
-        return opened if folder is None else replace(opened, path=folder)
+        return task_volume if folder is None else replace(task_volume, path=folder)
 
     async def _wait_for_turn(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> Path | None:
         """Returns the staged folder once the task may have it, or None once no restore is staged."""
@@ -72,6 +72,7 @@ class RestoreGate:
             self._checks[task_id].cancel()
 
     def is_closed(self, task: Task) -> bool:
+        """Returns whether one of the task's volumes is being restored."""
         restored = (volume for volume in self._view.volumes if volume.backup_status.loading or is_staging(volume))
         return any(uses(task, volume) for volume in restored)
 
@@ -80,14 +81,16 @@ class RestoreGate:
         if not task.spec.container.mounts or not self.is_closed(task):
             await watch(report)
             return
-        closed, last, task_id = True, Readiness(False), task.meta.id
+        closed = True
+        last_readiness = Readiness(False)
+        task_id = task.meta.id
 
-        def gated(now: Readiness) -> None:
-            nonlocal last
-            last = now
-            (self.held.add if closed and now.ready else self.held.discard)(task_id)
-            now = replace(now, starting=now.starting and not closed)
-            report(replace(now, ready=False, message=WAITING) if closed and now.ready else now)
+        def gated(readiness: Readiness) -> None:
+            nonlocal last_readiness
+            last_readiness = readiness
+            (self.held.add if closed and readiness.ready else self.held.discard)(task_id)
+            readiness = replace(readiness, starting=readiness.starting and not closed)
+            report(replace(readiness, ready=False, message=WAITING) if closed and readiness.ready else readiness)
 
         async def open_later() -> None:
             nonlocal closed
@@ -95,7 +98,7 @@ class RestoreGate:
                 await trio.sleep(POLL_S)
             closed = False
             if not checks.cancel_called and self._is_wanted(task_id):
-                gated(last)
+                gated(last_readiness)
 
         checks = self._checks[task_id] = trio.CancelScope()
         try:

@@ -33,7 +33,10 @@ class RoleHost(Protocol):
 
 
 class TaskRole:
-    """Follows one task through `update`. `note_problem` gets why the hand-over fails, and "" when that is over."""
+    """Manages the primary role of one task, which `update` reports.
+
+    `note_problem` is called with the reason why the hand-over fails, and with "" once it no longer does.
+    """
 
     def __init__(
         self, host: RoleHost, wait_withdrawn: Callable[[], Awaitable[None]], note_problem: Callable[[str], None]
@@ -41,14 +44,15 @@ class TaskRole:
         self._host = host
         self._wait_withdrawn = wait_withdrawn
         self._note_problem = note_problem
-        self._primary = self._asked = False
+        self._primary = self._hand_over_requested = False
         self._demoted = False  # it has lost the role, and its clients are not reset yet
         self._changed = Signal()
 
     def update(self, task: objects.Task, primary: bool) -> None:
-        """Takes the leader's request from `task`, and the result of the probe."""
+        """Records the leader's hand-over request from `task`, and the result of the primary probe."""
         self._demoted |= self._primary and not primary
-        self._primary, self._asked = primary, bool(task.hand_over_unix_ms)
+        self._primary = primary
+        self._hand_over_requested = bool(task.hand_over_unix_ms)
         self._changed.set()
 
     async def run(self, task: objects.Task, pid: int) -> None:
@@ -61,7 +65,7 @@ class TaskRole:
                 self._note_problem("")
 
     def _must_hand_over(self) -> bool:
-        return self._primary and self._asked
+        return self._primary and self._hand_over_requested
 
     async def _wait(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -88,7 +92,7 @@ class TaskRole:
             backoff.increase()
 
     async def _reset_clients_when_demoted(self, task: objects.Task, pid: int) -> None:
-        """Waits for the balancers first, or clients would connect to the task again."""
+        """Resets client connections after a demotion. Waits for the balancers first, or clients would come back."""
         while True:
             await self._wait(lambda: self._demoted)
             with trio.move_on_after(WITHDRAWAL_S_MAX):

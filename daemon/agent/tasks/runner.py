@@ -1,7 +1,8 @@
 """Drives one task of this host from assignment to removal: observe, plan (plan.py), apply, repeat.
 
-A task that ends stays ended, and the leader decides on a replacement. Only a kept or pinned task is restarted, and
-only while no leader answers. A runner can start at any point of a task's life, as after a restart of the daemon.
+A task that ends stays ended, and the leader decides on a replacement. Only a kept or pinned task (see
+daemon/agent/disconnected/) is restarted here, and only while no leader answers. A runner can start at any point of a
+task's life, as after a restart of the daemon.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ logger = logging.getLogger(__name__)
 NO_HEALTH = objects.HEALTH_NONE
 BACK_OFF_S_MIN = 0.2
 BACK_OFF_S_MAX = 10.0
-LINGER_S_MAX = 3.0  # for clients that are connected still
+LINGER_S_MAX = 3.0  # longest wait for clients that are still connected
 MESSAGE_CHARACTERS_MAX = 500
 KILLED = 137  # exit code after SIGKILL
 STOPPED_BY_OPERATOR = "stopped by an operator"
@@ -58,8 +59,8 @@ class Readiness:
     health: objects.Health.ValueType = NO_HEALTH
     message: str = ""
     primary: bool = False  # it passes its primary probe
-    spared: bool = False  # it is unhealthy, and runs on
-    ports: Ports | None = None  # None: as before
+    spared: bool = False  # it is unhealthy, but is not replaced (excuses.py)
+    ports: Ports | None = None  # None: unchanged
     starting: bool = False  # as in TaskStatus
 
 
@@ -136,25 +137,25 @@ class TaskRunner:
         self.over = trio.Event()  # set when `status` says how it ended
         self._desired = task.desired
         self._host = host
-        self._reported = reported
+        self._on_report = reported
         self._now_unix_ms = now_unix_ms
         self._withdraw_wait_s_max = withdraw_wait_ms_max / 1000
         self._container = Container.ABSENT
         self._observed: ObservedContainer | None = None
         self._cleaned = False
-        self._failing = ""
+        self._failure = ""
         self._ended_by_operator = False
         self._grace_ms = 0
         self._ends_with_host = False
         self._restarts = restarts if is_kept(task.spec) else None
         self._boot = None if is_kept(task.spec) else boot
-        self._restart: Restart | None = None  # that is due
+        self._restart: Restart | None = None  # the pending restart
         self._attempt = task.attempt
         self._withdrawn = False
         # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
-        self._scans = Scans(host, task, self.status, lambda: self._reported(self), now_unix_ms)
+        self._scans = Scans(host, task, self.status, lambda: self._on_report(self), now_unix_ms)
         self._role = TaskRole(host, self._wait_withdrawn, self._note_hand_over)
 
     def update(self, task: objects.Task | None) -> None:
@@ -172,11 +173,13 @@ class TaskRunner:
     def _report_if_misjudged(self) -> None:
         """Reports again if the cluster marked the running task as lost or not ready while this host was away."""
         absence = self.task.absence
-        judged = self.task.status
+        cluster_status = self.task.status
         lost = absence.resumable and not absence.reported.state
-        doubted = judged.state == objects.TASK_STATE_RUNNING and not judged.ready and self.status.ready
-        if (lost or doubted) and self._container is Container.RUNNING:
-            self._reported(self)
+        marked_unready = (
+            cluster_status.state == objects.TASK_STATE_RUNNING and not cluster_status.ready and self.status.ready
+        )
+        if (lost or marked_unready) and self._container is Container.RUNNING:
+            self._on_report(self)
 
     @property
     def runs(self) -> bool:
@@ -200,11 +203,14 @@ class TaskRunner:
     def stop_for_disk(self, stop: DiskStop) -> None:
         """Fails the task for its disk usage, however its container exits. The task must not have ended yet."""
         self.status.disk_stop.CopyFrom(stop)
-        self._reported(self)
+        self._on_report(self)
         self._wake.set()
 
     def end_for_operator(self, grace_ms: int) -> bool:
-        """Ends the task as if by itself, or returns False if it is not running. `grace_ms` 0 uses the service's."""
+        """Ends the task as if it had exited by itself, or returns False if it is not running.
+
+        A `grace_ms` of 0 uses the service's grace period.
+        """
         if self.status.state != objects.TASK_STATE_RUNNING or self._container is not Container.RUNNING:
             return False
         self._ended_by_operator = True
@@ -281,7 +287,7 @@ class TaskRunner:
         if self.status.state not in ENDED:
             self._end(objects.TASK_STATE_EXITED, "stopped")
         else:
-            self._reported(self)
+            self._on_report(self)
         self.finished.set()
 
     def _next_step(self) -> Step:
@@ -289,7 +295,7 @@ class TaskRunner:
             container=self._container,
             cleaned=self._cleaned,
             withdrawn=self._withdrawn or not self._was_ready,
-            failing=bool(self._failing) or self._ended_by_operator or self._stopped_for_disk,
+            failing=bool(self._failure) or self._ended_by_operator or self._stopped_for_disk,
             restarting=self._restart is not None,
         )
         return next_step(self._desired, self.status.state, observed)
@@ -299,7 +305,7 @@ class TaskRunner:
             await self._scans.scan()
         match step:
             case Step.START:
-                self._set(objects.TASK_STATE_PREPARING)
+                self._set_state(objects.TASK_STATE_PREPARING)
                 await self._start()
             case Step.RESTART:
                 await self._start_again()
@@ -327,21 +333,23 @@ class TaskRunner:
 
     async def _end_or_restart(self, state: objects.TaskState.ValueType, message: str, ran: bool = True) -> None:
         if self._may_restart:
-            end = deepcopy(self.status)
-            end.state, end.message, end.started_unix_ms = state, message, end.started_unix_ms if ran else 0
+            final_status = deepcopy(self.status)
+            final_status.state = state
+            final_status.message = message
+            final_status.started_unix_ms = final_status.started_unix_ms if ran else 0
             self.status.ready = False
             self.status.pid = 0
             self.status.end_unseen = False
             self.status.primary = False
             self._progress(message)
-            self._restart = await self._restart_after(end)
+            self._restart = await self._restart_after(final_status)
             if self._restart is not None:
                 logger.warning("task %s is restarted without a leader: %s", self.task.meta.name, message)
                 self._attempt = self._restart.attempt
-                self._failing = ""
+                self._failure = ""
                 self._progress(self._restart.message)
                 return
-            self.status.end_unseen = end.end_unseen
+            self.status.end_unseen = final_status.end_unseen
         self._end(state, message)
 
     async def _restart_after(self, end: objects.TaskStatus) -> Restart | None:
@@ -402,7 +410,7 @@ class TaskRunner:
         self.status.pid = pid
         self.status.filled_targets[:] = self._host.filled_targets(self.task)
         self.status.keeps_data = self._host.keeps_data(self.task)
-        self._set(objects.TASK_STATE_RUNNING)
+        self._set_state(objects.TASK_STATE_RUNNING)
 
     async def _cancel_when_unwanted(self, scope: trio.CancelScope) -> None:
         while self._desired == objects.DESIRED_STATE_RUNNING and not self._stopped_for_disk:
@@ -412,12 +420,12 @@ class TaskRunner:
 
     def _progress(self, message: str) -> None:
         self.status.message = message[:MESSAGE_CHARACTERS_MAX]
-        self._reported(self)
+        self._on_report(self)
 
     async def _watch(self) -> None:
         """Runs the readiness watch until the container ends, is to end, or fails its health check."""
         if self.status.state != objects.TASK_STATE_RUNNING:
-            self._set(objects.TASK_STATE_RUNNING)
+            self._set_state(objects.TASK_STATE_RUNNING)
         self._report_if_misjudged()
         pid = self._observed.pid if self._observed else self.status.pid
         async with trio.open_nursery() as nursery:
@@ -431,7 +439,7 @@ class TaskRunner:
     def _note_hand_over(self, problem: str) -> None:
         if self.status.hand_over_problem != problem[:MESSAGE_CHARACTERS_MAX]:
             self.status.hand_over_problem = problem[:MESSAGE_CHARACTERS_MAX]
-            self._reported(self)
+            self._on_report(self)
 
     async def _wait_withdrawn(self) -> None:
         while not self._host.withdrawn(self.task.meta.id):
@@ -453,40 +461,42 @@ class TaskRunner:
 
     async def _watch_readiness(self, pid: int, scope: trio.CancelScope) -> None:
         await self._host.wait_ready(self.task, pid, self._readiness, self._report_ready)
-        self._failing = self.status.message or "its health check failed"
-        logger.warning("task %s is stopped: %s", self.task.meta.name, self._failing)
+        self._failure = self.status.message or "its health check failed"
+        logger.warning("task %s is stopped: %s", self.task.meta.name, self._failure)
         scope.cancel()
 
-    def _report_ready(self, now: Readiness) -> None:
+    def _report_ready(self, readiness: Readiness) -> None:
         before = self._readiness
-        self._was_ready = self._was_ready or now.ready
-        if now.ready:
+        self._was_ready = self._was_ready or readiness.ready
+        if readiness.ready:
             self._withdrawn = False
             self._scans.note_ready()
-        now = replace(now, message=now.message[:MESSAGE_CHARACTERS_MAX], ports=now.ports or before.ports)
-        if now != before:
-            assert now.ports is not None
-            self.status.silent_ports[:] = sorted(now.ports.silent)
-            self.status.untried_ports[:] = sorted(now.ports.untried)
-            self.status.spared = now.spared
-            self.status.starting = now.starting
-            self.status.ipv6_only = now.ports.ipv6_only
-            self.status.ipv4_only = now.ports.ipv4_only
-            self.status.listens = now.ports.listens
-            self.status.ready = now.ready
-            self.status.health = now.health
-            self.status.message = now.message
-            self.status.primary = now.primary
-            self._reported(self)
-            self._role.update(self.task, now.primary)
+        readiness = replace(
+            readiness, message=readiness.message[:MESSAGE_CHARACTERS_MAX], ports=readiness.ports or before.ports
+        )
+        if readiness != before:
+            assert readiness.ports is not None
+            self.status.silent_ports[:] = sorted(readiness.ports.silent)
+            self.status.untried_ports[:] = sorted(readiness.ports.untried)
+            self.status.spared = readiness.spared
+            self.status.starting = readiness.starting
+            self.status.ipv6_only = readiness.ports.ipv6_only
+            self.status.ipv4_only = readiness.ports.ipv4_only
+            self.status.listens = readiness.ports.listens
+            self.status.ready = readiness.ready
+            self.status.health = readiness.health
+            self.status.message = readiness.message
+            self.status.primary = readiness.primary
+            self._on_report(self)
+            self._role.update(self.task, readiness.primary)
 
     async def _await_withdrawal(self) -> None:
         if self.status.ready:
             self.status.ready = False
             self._note_stopping()
-        with trio.move_on_after(self._withdraw_wait_s_max) as waiting:
+        with trio.move_on_after(self._withdraw_wait_s_max) as timeout:
             await self._wait_withdrawn()
-        if waiting.cancelled_caught:
+        if timeout.cancelled_caught:
             logger.warning(
                 "task %s is stopped although not every host has confirmed within %.1f s that it sends nothing to it",
                 self.task.meta.name,
@@ -504,9 +514,9 @@ class TaskRunner:
 
     def _note_stopping(self) -> None:
         if self._may_restart:
-            self._reported(self)
+            self._on_report(self)
         else:
-            self._set(objects.TASK_STATE_STOPPING)
+            self._set_state(objects.TASK_STATE_STOPPING)
 
     async def _stop(self) -> None:
         self._note_stopping()
@@ -521,11 +531,11 @@ class TaskRunner:
         out_of_memory = bool(self._observed and self._observed.out_of_memory)
         self.status.exit_code = code
         self.status.out_of_memory = out_of_memory
-        asked = self._desired == objects.DESIRED_STATE_STOPPED
-        if self._failing:
+        stop_requested = self._desired == objects.DESIRED_STATE_STOPPED
+        if self._failure:
             state = objects.TASK_STATE_FAILED
-            message = self._failing
-        elif asked:
+            message = self._failure
+        elif stop_requested:
             state = objects.TASK_STATE_EXITED
             message = self.task.desired_message or "stopped"
         elif self._ended_by_operator:
@@ -558,18 +568,19 @@ class TaskRunner:
         self.status.finished_unix_ms = self._now_unix_ms()
         if self._observed is None or self._observed.exit_code in (KILLED, EXIT_CODE_UNKNOWN):
             self._note_fence_kill()
-        self._set(state, keep_message=True)
+        self._set_state(state, keep_message=True)
         self.over.set()
 
     def _note_fence_kill(self) -> None:
         if (kill := self._host.fence_kill(self.task.meta.id)) is not None:
-            self.status.fenced_volume_id, self.status.message = kill.volume_id, kill.message[:MESSAGE_CHARACTERS_MAX]
+            self.status.fenced_volume_id = kill.volume_id
+            self.status.message = kill.message[:MESSAGE_CHARACTERS_MAX]
 
-    def _set(self, state: objects.TaskState.ValueType, keep_message: bool = False) -> None:
+    def _set_state(self, state: objects.TaskState.ValueType, keep_message: bool = False) -> None:
         self.status.state = state
         if not keep_message:
             self.status.message = ""
-        self._reported(self)
+        self._on_report(self)
 
 
 def _state(container: ObservedContainer) -> str:

@@ -19,9 +19,9 @@ from runtime.written import Written
 logger = logging.getLogger(__name__)
 
 START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
-START_MS_ASSUMED = 60_000  # of a task that became ready under an earlier version
+START_MS_ASSUMED = 60_000  # start-up time assumed for a task that became ready under an earlier version
 INTERVAL_S = 20.0
-TIME_SHARE_MAX = 0.01  # a large layer is scanned less often
+TIME_SHARE_MAX = 0.01  # fraction of the time spent scanning, so a large layer is scanned less often
 PAUSE_S_MAX = 600.0
 
 
@@ -44,14 +44,14 @@ class Scans:
         self._status = status
         self._report = report
         self._now_unix_ms = now_unix_ms
-        self._asked = Signal()
+        self._requested = Signal()
         if status.ready and not status.up_unix_ms:
             status.up_unix_ms = min(status.started_unix_ms + START_MS_ASSUMED, now_unix_ms())
 
     def update(self, task: Task) -> None:
         self._task = task
-        if self._is_asked:
-            self._asked.set()
+        if self._is_requested:
+            self._requested.set()
 
     def note_ready(self) -> None:
         status = self._status
@@ -62,21 +62,21 @@ class Scans:
         status = self._status
         took_s = 0.0
         while True:
-            if not self._is_asked:
+            if not self._is_requested:
                 polls = may_stay_for_layer(self._task.spec) and status.written != status.WRITTEN_DATA
                 pause_s = min(took_s / TIME_SHARE_MAX, PAUSE_S_MAX) // INTERVAL_S * INTERVAL_S
                 with trio.move_on_at(ticker.next_tick(INTERVAL_S) + pause_s if polls else math.inf):
-                    await self._asked.next.wait()
-            asked_unix_ms = self._task.scan_asked_unix_ms
-            before = self._places_of_data
+                    await self._requested.next.wait()
+            requested_unix_ms = self._task.scan_asked_unix_ms
+            before = self._data_flags
             began_s = trio.current_time()
             try:
                 await self.scan()
             except Exception as error:  # it must not end the runner
                 logger.debug("the files of task %s cannot be scanned: %s", self._task.meta.name, error)
             took_s = trio.current_time() - began_s
-            if self._is_asked or before != self._places_of_data:
-                status.scan_answered_unix_ms = asked_unix_ms
+            if self._is_requested or before != self._data_flags:
+                status.scan_answered_unix_ms = requested_unix_ms
                 self._report()
 
     async def scan(self) -> None:
@@ -89,9 +89,10 @@ class Scans:
                 status.keeps_data = status.keeps_data or self._host.keeps_data(self._task)
 
     @property
-    def _is_asked(self) -> bool:
+    def _is_requested(self) -> bool:
         return self._task.scan_asked_unix_ms != self._status.scan_answered_unix_ms
 
     @property
-    def _places_of_data(self) -> tuple[bool, bool]:
+    def _data_flags(self) -> tuple[bool, bool]:
+        """Returns whether the task has data in its writable layer, and whether in anonymous volumes."""
         return self._status.written == TaskStatus.WRITTEN_DATA, self._status.keeps_data

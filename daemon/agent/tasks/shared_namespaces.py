@@ -26,13 +26,13 @@ def joined_by(task: objects.Task) -> Joins | None:
     sharing = task.spec.container.sharing
     if not task.shares_with:
         return None
-    wanted = (
+    namespaces = (
         (joining.PROCESSES, sharing.processes),
         (joining.IPC, sharing.ipc),
         (joining.NETWORK, task.spec.container.network_of),
         (joining.USERS, task.spec.container.isolation.user_namespace),  # it owns the other namespaces
     )
-    return Joins(task.shares_with, tuple(kind for kind, is_wanted in wanted if is_wanted))
+    return Joins(task.shares_with, tuple(kind for kind, is_wanted in namespaces if is_wanted))
 
 
 def network_owner(task: objects.Task, view: HostView) -> objects.Task:

@@ -1,4 +1,4 @@
-"""Stops containers as their services ask: one with its hooks, signal and grace period, and many in order."""
+"""Stops containers: a single one with its hooks, signal and grace period, or many in dependency order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from runtime.runtime import Runtime
 
 logger = logging.getLogger(__name__)
 
-AFTER_HOOKS_MS_MIN = 2_000  # of the grace period, however long the pre_stop hooks took
+AFTER_HOOKS_MS_MIN = 2_000  # grace time that remains however long the pre_stop hooks took
 # systemd forces a shutdown after 30 minutes (JobTimeoutSec= of reboot.target). A database needs its signal before that.
 ORDER_S_MAX = 25 * 60
 
@@ -46,7 +46,7 @@ async def stop_in_order(
 ) -> None:
     """Calls `stop` for each task, once it has returned for those that depend on the task.
 
-    The order ends ORDER_S_MAX after `began_s`, the time on trio's clock at which the host began to stop.
+    Tasks stop waiting for others ORDER_S_MAX after `began_s`, when the host began to stop (trio's clock).
     """
     apps: dict[tuple[str, str], list[Task]] = {}
     stopped: dict[str, trio.Event] = {}
@@ -64,7 +64,7 @@ async def stop_in_order(
     async with trio.open_nursery() as nursery:
         for app, members in apps.items():
             needs = needs_of((task.service, task.spec) for task in members)
-            for frontend in view.frontends_of(*app):  # a link of the chain may run on another host
+            for frontend in view.frontends_of(*app):  # an indirect dependency may go through another host
                 needs.setdefault(frontend.service, set(frontend.depends_on))
             for task in members:
                 names = dependants_of(task.service, needs)

@@ -48,7 +48,7 @@ class FenceKill:
 
 
 class AnonymousFolders(Protocol):
-    """Is implemented in daemon/agent/volumes/anonymous.py."""
+    """Manages the folders of anonymous volumes; daemon/agent/volumes/anonymous.py implements it."""
 
     async def open(self, task: objects.Task, targets: Iterable[str]) -> dict[str, str]: ...
 
@@ -66,8 +66,8 @@ def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
     """Converts a mount for the runtime. A sandbox hides its mounts, so a whole volume is only checked beforehand."""
     if mount.source is None:
         return TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
-    compared = mount.exposed or not any(name in runtime for name in _SANDBOXES)
-    identity = mount.identity if compared else None
+    check_identity = mount.exposed or not any(name in runtime for name in _SANDBOXES)
+    identity = mount.identity if check_identity else None
     return BindMount(mount.source, mount.target, mount.read_only, identity, mount.propagation, mount.flags)
 
 
@@ -80,12 +80,14 @@ def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) ->
     spec.CopyFrom(request.spec)
     spec.environment[FENCE_VARIABLE] = str(sum(opened_volume.volume.claim.number for opened_volume in opened.values()))
     for mount in spec.mounts:
-        found = opened.get(mount.source) if mount.kind == objects.Mount.KIND_VOLUME else None
-        if found is not None and found.is_device:
+        task_volume = opened.get(mount.source) if mount.kind == objects.Mount.KIND_VOLUME else None
+        if task_volume is not None and task_volume.is_device:
             if mount.subpath:
                 raise InvalidMount(f"mount {mount.target}: volume {mount.source} is a device, and has no subpath")
-            spec.devices.add(source=str(found.path), target=mount.target, permissions="r" if mount.read_only else "rw")
-            devices.append(found.path)
+            spec.devices.add(
+                source=str(task_volume.path), target=mount.target, permissions="r" if mount.read_only else "rw"
+            )
+            devices.append(task_volume.path)
     return dataclasses.replace(request, spec=spec, allowed_devices=(*request.allowed_devices, *devices))
 
 

@@ -26,7 +26,7 @@ from runtime.oci.build import PIDS_DEFAULT
 logger = logging.getLogger(__name__)
 
 INTERVAL_S = 15.0
-BIND_MOUNTS_MAX = 48  # whose disks are watched; if all hang, DiskCalls still has threads for the others
+BIND_MOUNTS_MAX = 48  # bind mounts whose disks are watched; if all hang, DiskCalls still has spare threads
 SAMPLE_REUSED_S = 0.5
 RATE_S_MIN = 1.0  # over a shorter time, the start of a container would look like a peak
 _ALIVE = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING)
@@ -55,7 +55,9 @@ class UsageCollector:
         self._disk_calls = DiskCalls()
         self._volumes = volumes
         self._cpu_s: Mapping[str, float] = {}
-        self._ended: set[str] = set()  # tasks whose end was counted: a new session can bring back an older status
+        self._ended_task_ids: set[str] = (
+            set()
+        )  # tasks whose end was counted: a new session can bring back an older status
         self._listeners: list[Listener] = []
         self._last_reading: UsageSample | None = None
         self._reading_lock = trio.Lock()
@@ -94,61 +96,69 @@ class UsageCollector:
         volumes = await self._volumes()
         disks = await self._disks()
         running = [task for task in self._view.tasks if task.status.state in _ALIVE]
-        wanted = [(task.meta.id, 0 if task.spec.container.host_network else task.status.pid) for task in running]
-        host, found, now_s, unix_ms = await trio.to_thread.run_sync(self._read, wanted)
-        tasks = [_task_sample(task, counters) for task, counters in zip(running, found, strict=True) if counters]
+        processes = [(task.meta.id, 0 if task.spec.container.host_network else task.status.pid) for task in running]
+        host, task_counters, now_s, unix_ms = await trio.to_thread.run_sync(self._read, processes)
+        tasks = [
+            _task_sample(task, counters) for task, counters in zip(running, task_counters, strict=True) if counters
+        ]
         # The kernel's idle and iowait can step back a little, which Prometheus would take for a reset.
         self._cpu_s = {mode: max(seconds, self._cpu_s.get(mode, 0)) for mode, seconds in host.cpu_s.items()}
         host = dataclasses.replace(host, cpu_s=self._cpu_s, disks=disks)
         return UsageSample(unix_ms, now_s, host, None, tasks, volumes)
 
     async def _disks(self) -> list[Disk]:
-        found: dict[int, Disk] = {}
+        disks: dict[int, Disk] = {}
         calls = {pool: partial(self._system.disks, pool) for pool in ("", *self._pools)}
         mounts = (mount for task in self._view.tasks for mount in task.spec.container.mounts)
         sources = {mount.source for mount in mounts if mount.kind == objects.Mount.KIND_BIND and not mount.read_only}
         calls |= {path: partial(self._system.bind_mount_disks, path) for path in sorted(sources)[:BIND_MOUNTS_MAX]}
         for key, call in calls.items():
             for disk in await self._disk_calls.ask(key, call) or ():
-                found.setdefault(disk.device, disk)
-        return list(found.values())
+                disks.setdefault(disk.device, disk)
+        return list(disks.values())
 
     async def _sample(self) -> UsageSample:
-        now = await self._poll()
-        before = self.latest
-        seconds = now.monotonic_s - before.monotonic_s if before is not None else 0.0
-        earlier = {task.task_id: task.counters for task in before.tasks} if before is not None else {}
+        sample = await self._poll()
+        previous = self.latest
+        seconds = sample.monotonic_s - previous.monotonic_s if previous is not None else 0.0
+        previous_counters = {task.task_id: task.counters for task in previous.tasks} if previous is not None else {}
         tasks = []
-        for task in now.tasks:
-            age_s = (now.unix_ms - task.started_unix_ms) / 1000
+        for task in sample.tasks:
+            age_s = (sample.unix_ms - task.started_unix_ms) / 1000
             rates = None
-            if task.task_id in earlier and seconds > 0:
-                rates = task_rates(earlier[task.task_id], task.counters, seconds)
+            if task.task_id in previous_counters and seconds > 0:
+                rates = task_rates(previous_counters[task.task_id], task.counters, seconds)
             elif age_s <= 2 * INTERVAL_S:
                 rates = task_rates(_AT_START, task.counters, max(age_s, RATE_S_MIN))
             if task.started_unix_ms < self._began_unix_ms:  # the previous daemon has counted those
                 self._oom_kills_seen.setdefault(task.task_id, task.counters.oom_kills)
             self._count_oom_kills(task.task_id, task.slot, task.counters.oom_kills)
             tasks.append(dataclasses.replace(task, rates=rates))
-        known = {task.meta.id for task in self._view.tasks}
-        self._oom_kills_seen = {task_id: count for task_id, count in self._oom_kills_seen.items() if task_id in known}
-        self._ended &= known
+        task_ids = {task.meta.id for task in self._view.tasks}
+        self._oom_kills_seen = {
+            task_id: count for task_id, count in self._oom_kills_seen.items() if task_id in task_ids
+        }
+        self._ended_task_ids &= task_ids
         oom_kills = self._oom_kills
         restarts = self._restarts
         self._oom_kills = Counter()
         self._restarts = Counter()
-        of_host = host_rates(before.host, now.host, seconds) if before is not None and seconds > 0 else None
-        return dataclasses.replace(now, host_rates=of_host, tasks=tasks, oom_kills=oom_kills, restarts=restarts)
+        new_host_rates = (
+            host_rates(previous.host, sample.host, seconds) if previous is not None and seconds > 0 else None
+        )
+        return dataclasses.replace(
+            sample, host_rates=new_host_rates, tasks=tasks, oom_kills=oom_kills, restarts=restarts
+        )
 
     def _read(self, tasks: Sequence[tuple[str, int]]) -> tuple[HostCounters, list[Counters | None], float, int]:
-        found = [read_counters(self._groups, task_id, process_id) for task_id, process_id in tasks]
-        return self._system.counters(), found, clock.monotonic_s(), clock.unix_ms()
+        counters = [read_counters(self._groups, task_id, process_id) for task_id, process_id in tasks]
+        return self._system.counters(), counters, clock.monotonic_s(), clock.unix_ms()
 
     def _status_changes(self, task: objects.Task, status: objects.TaskStatus) -> None:
         """Counts restarts and OOM kills when a task ends, since it can start and end between two samples."""
-        if status.state not in _ENDED or task.status.state in _ENDED or task.meta.id in self._ended:
+        if status.state not in _ENDED or task.status.state in _ENDED or task.meta.id in self._ended_task_ids:
             return
-        self._ended.add(task.meta.id)
+        self._ended_task_ids.add(task.meta.id)
         if status.out_of_memory:
             last = read_counters(self._groups, task.meta.id, 0)
             self._count_oom_kills(task.meta.id, slot_of(task), max(last.oom_kills if last is not None else 0, 1))

@@ -67,11 +67,11 @@ class UsageSample:
     monotonic_s: float
     host: HostCounters
     host_rates: Rates | None  # None in the first sample
-    tasks: Sequence[TaskSample] = ()  # those that run
+    tasks: Sequence[TaskSample] = ()  # the running tasks
     volumes: Sequence[VolumeSample] = ()
-    # Since the previous sample, also of tasks that no sample has seen:
+    # Events since the previous sample, including those of tasks that were never sampled:
     oom_kills: Mapping[Slot, int] = field(default_factory=dict)  # processes killed, whether or not the task went on
-    restarts: Mapping[Slot, int] = field(default_factory=dict)  # tasks that ended unasked, except successful jobs
+    restarts: Mapping[Slot, int] = field(default_factory=dict)  # unrequested exits, except of successful jobs
 
 
 def task_rates(before: Counters, after: Counters, seconds: float) -> Rates:

@@ -1,4 +1,4 @@
-"""Gives each volume of this host its role, renews their leases, and opens them for tasks."""
+"""Gives each volume of this host its role (see role.py), renews their leases, and opens them for tasks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class HostVolumes:
         self._changed = Signal()
         self._leased: dict[str, Claim] = {}
         self._wanted: dict[str, Volume] = {}
-        self._from_saved: dict[str, Volume] = {}  # that kept and pinned tasks need before a leader was heard
+        self._from_saved: dict[str, Volume] = {}  # from the saved view, for tasks that restart without a leader
 
     def changed(self) -> None:
         """Signals that the view has changed."""
@@ -58,14 +58,16 @@ class HostVolumes:
         for volume_id in [name for name, (until_s, _) in holds.leases().items() if until_s is not None]:
             if (fencing := holds.last_fencing(volume_id)) is not None and task_id in fencing.tasks:
                 name = self._wanted[volume_id].meta.name if volume_id in self._wanted else volume_id
-                why = self.renewer.why_ended(volume_id)
-                return FenceKill(volume_id, f"killed by the fence, because the lease of volume {name} ran out: {why}")
+                reason = self.renewer.why_ended(volume_id)
+                return FenceKill(
+                    volume_id, f"killed by the fence, because the lease of volume {name} ran out: {reason}"
+                )
         return None
 
     async def run(self) -> None:
         """Runs until cancelled."""
         host = self.host
-        seen = None
+        applied_versions = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(host.disks.run, self._wake_all)
             nursery.start_soon(self.renewer.run)
@@ -73,53 +75,55 @@ class HostVolumes:
             while True:
                 changed = self._changed.next
                 versions = host.view.version("volume"), host.view.version("copy")
-                if host.view.complete and versions != seen:  # a saved view may ask for what has long been done
-                    seen = versions
-                    self._follow(nursery)
+                if (
+                    host.view.complete and versions != applied_versions
+                ):  # a saved view may ask for what has long been done
+                    applied_versions = versions
+                    self._reconcile(nursery)
                 elif not host.view.complete:
-                    self._follow_saved(nursery)
-                held = [(name, hold) for name, hold in host.holds.items() if hold.tasks and name in host.roles]
-                for volume_id, hold in held:
+                    self._reconcile_saved(nursery)
+                in_use = [(name, hold) for name, hold in host.holds.items() if hold.tasks and name in host.roles]
+                for volume_id, hold in in_use:
                     if not all(map(host.has_task, hold.tasks)):
                         host.roles[volume_id].changed.set()
-                with trio.move_on_after(RETRY_S) if held else contextlib.nullcontext():
+                with trio.move_on_after(RETRY_S) if in_use else contextlib.nullcontext():
                     await changed.wait()
 
     def _wake_all(self) -> None:
         for role in self.host.roles.values():
             role.changed.set()
 
-    def _follow(self, nursery: trio.Nursery) -> None:
+    def _reconcile(self, nursery: trio.Nursery) -> None:
         host = self.host
-        known = (*host.view.copies, *host.view.volumes)
-        self._wanted = {volume.meta.id: volume for volume in known if volume.HasField("claim")}
+        volumes = (*host.view.copies, *host.view.volumes)
+        self._wanted = {volume.meta.id: volume for volume in volumes if volume.HasField("claim")}
         self._follow_claims()
         for volume_id in sorted(self._wanted.keys() | host.roles.keys() | host.holds.keys()):
             role = host.roles.get(volume_id)
             volume = self._wanted.get(volume_id)
             if role is None:
-                self._begin(nursery, volume_id)
-            elif volume is None or self._key(volume) != self._key(role.volume):
+                self._start_role(nursery, volume_id)
+            elif volume is None or self._role_key(volume) != self._role_key(role.volume):
                 role.scope.cancel()
             elif volume.meta.version != role.volume.meta.version:
                 role.volume = volume
                 role.changed.set()
 
-    def _follow_saved(self, nursery: trio.Nursery) -> None:
+    def _reconcile_saved(self, nursery: trio.Nursery) -> None:
         for volume_id in sorted(self._from_saved.keys() - self.host.roles.keys()):
             self._wanted[volume_id] = self._from_saved[volume_id]
-            self._begin(nursery, volume_id)
+            self._start_role(nursery, volume_id)
 
-    def _begin(self, nursery: trio.Nursery, volume_id: str) -> None:
+    def _start_role(self, nursery: trio.Nursery, volume_id: str) -> None:
         self.host.roles[volume_id] = Role(self.host, Volume(meta={"id": volume_id}))  # type: ignore[arg-type]
         nursery.start_soon(self._run_roles, volume_id)
 
     def _follow_claims(self) -> None:
         """Passes the leased claims to the renewer, even expired ones: their tasks may run until a copy takes over."""
-        own = (
+        claimed = (
             volume for volume in self._wanted.values() if volume.node_id == self.host.node_id and volume.claim.lease_ms
         )
-        leased = [volume for volume in own if volume.claim.state != Claim.STATE_RELEASED]
+        leased = [volume for volume in claimed if volume.claim.state != Claim.STATE_RELEASED]
         self._leased = {volume.meta.id: volume.claim for volume in leased}
         self.renewer.follow(self._leased)
         for volume in leased:
@@ -128,24 +132,24 @@ class HostVolumes:
             if not covered or not hold.leased(volume.claim.number, clock.boot_s()):
                 self.renewer.renew_now()
 
-    def _key(self, volume: Volume) -> tuple[object, ...]:
+    def _role_key(self, volume: Volume) -> tuple[object, ...]:
         """Returns the identity of a role: the role is replaced when this changes."""
         copy = copy_on(volume, self.host.node_id)
         return volume.node_id, volume.claim.number, copy and (copy.id, copy.discard)
 
-    def _is_own(self, volume_id: str) -> bool:
+    def _is_claimed_here(self, volume_id: str) -> bool:
         return volume_id in self._wanted and self._wanted[volume_id].node_id == self.host.node_id
 
     async def _run_roles(self, volume_id: str) -> None:
         """Runs a volume's successive roles."""
         host = self.host
         while True:
-            if not self._is_own(volume_id):
+            if not self._is_claimed_here(volume_id):
                 await self._unmount_unclaimed(host.roles[volume_id])
             if (volume := self._wanted.get(volume_id)) is None:
                 break
             before = host.roles[volume_id]
-            role = host.roles[volume_id] = (Primary if self._is_own(volume_id) else Copy)(host, volume)
+            role = host.roles[volume_id] = (Primary if self._is_claimed_here(volume_id) else Copy)(host, volume)
             before.changed.set()
             with role.scope:
                 await role.run()
@@ -156,7 +160,7 @@ class HostVolumes:
     async def _unmount_unclaimed(self, role: Role) -> None:
         """Unmounts a volume whose claim is not this host's, once its tasks are gone."""
         holds = self.host.holds
-        while (hold := holds.get(role.id)) is not None and not self._is_own(role.id):
+        while (hold := holds.get(role.id)) is not None and not self._is_claimed_here(role.id):
             try:
                 holds.end_lease(role.id)
                 if any(map(self.host.has_task, hold.tasks)):
@@ -172,15 +176,15 @@ class HostVolumes:
 
     async def _follow_leases(self) -> None:
         """Wakes the roles whose leases the renewer has changed."""
-        known: dict[str, tuple[bool, Terms | None]] = {}
+        lease_states: dict[str, tuple[bool, Terms | None]] = {}
         while True:
             await self.renewer.answered()
             roles = [role for role in self.host.roles.values() if isinstance(role, Primary) and role.id in self._leased]
-            before = known
-            known = {role.id: (role.leased, role.hold.terms) for role in roles}
+            before = lease_states
+            lease_states = {role.id: (role.leased, role.hold.terms) for role in roles}
             for role in roles:
                 role.limit_operations()
-                if role.waits_for_lease or before.get(role.id) != known[role.id]:
+                if role.waits_for_lease or before.get(role.id) != lease_states[role.id]:
                     role.changed.set()
             try:
                 if roles:
@@ -191,6 +195,6 @@ class HostVolumes:
 
 def _stays_here(volume: Volume) -> bool:
     """Returns whether no other host can take the volume over, and a saved view would repeat no operation on it."""
-    asked = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
-    busy = asked or volume.HasField("refill") or volume.removing or volume.discard
+    has_request = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
+    busy = has_request or volume.HasField("refill") or volume.removing or volume.discard
     return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

@@ -59,20 +59,20 @@ class AnonymousVolumes:
         self._host = host
         self._volumes = volumes
         self._image_volumes = image_volumes
-        self._changed_files: dict[str, str] = {}  # mount points by id, of those that the leader may not know yet
+        self._changed_files: dict[str, str] = {}  # volume id -> mount point, for those the leader may not know yet
         self._unfilled: set[str] = set()  # ids of the volumes that a layer is still to be copied into
-        self._written: set[tuple[str, str]] = set()  # ids of a volume and of the task after which it was checked
+        self._written: set[tuple[str, str]] = set()  # (volume id, last task id) of volumes that were found to have data
 
     async def open(self, task: Task, targets: Iterable[str]) -> dict[str, str]:
-        """Returns the ids by mount point. A volume with only the files of another image starts again."""
+        """Returns the volume ids by mount point. A volume that has only the files of another image is emptied."""
         ids = {target: folder_id(self._host.view, self._volumes, task, target) for target in targets}
         for target, volume_id in ids.items():
             await trio.to_thread.run_sync(_drop_outdated, self._volumes.path(volume_id), task.image_digest)
             if not is_job(task.spec):
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
-        return ids | await self._taken_files(task)
+        return ids | await self._inherited_files(task)
 
-    async def _taken_files(self, task: Task) -> dict[str, str]:
+    async def _inherited_files(self, task: Task) -> dict[str, str]:
         """Returns the ids of the changed copies that earlier tasks have left of the same project files."""
         ids = {}
         view = self._host.view
@@ -87,13 +87,15 @@ class AnonymousVolumes:
         return ids
 
     async def keep_changed_files(self, task: Task, up_unix_ms: int) -> bool:
-        """Reports the task's copies of single files that have changed since then, and returns whether it has any."""
+        """Reports the task's copies of single files that changed after `up_unix_ms`. Returns whether there are any."""
         view = self._host.view
         has_any = False
         if is_job(task.spec) or (view.cluster or Cluster()).feature_level < LAYER_LEVEL:
             return False
         self._changed_files = {
-            volume_id: to for volume_id, to in self._changed_files.items() if view.volume(volume_id) is None
+            volume_id: mount_point
+            for volume_id, mount_point in self._changed_files.items()
+            if view.volume(volume_id) is None
         }
         for target, mount in writable_files(task.spec.container.mounts).items():
             volume_id = anonymous_id(task.meta.id, target)
@@ -117,18 +119,18 @@ class AnonymousVolumes:
 
     async def close(self, task: Task) -> None:
         """Reports the folders of a task that has ended, while the leader still has its record."""
-        own = [volume for volume in await self._unknown_folders() if volume.task_id == task.meta.id]
-        for folder in own:
+        task_folders = [volume for volume in await self._unknown_folders() if volume.task_id == task.meta.id]
+        for folder in task_folders:
             target = await self._target(task, folder.id)
             if (is_job(task.spec) or not target) and await self._drop_unwritten(folder):
                 continue
             self._report(FoundVolume(id=folder.id, app=task.app, task_id=task.meta.id, target=target))
-        if own or any(uses(task, volume) for volume in self._host.view.volumes):
+        if task_folders or any(uses(task, volume) for volume in self._host.view.volumes):
             self._host.disks.folders_changed.set()
 
     async def unknown(self) -> tuple[list[FoundVolume], bool]:
         """Returns the folders that the leader should store, and whether no other is still in question."""
-        found = []
+        volumes = []
         is_complete = True
         for folder in await self._unknown_folders():
             target = ""
@@ -140,25 +142,27 @@ class AnonymousVolumes:
             elif self._host.has_task(folder.task_id):
                 is_complete = False
                 continue
-            found.append(FoundVolume(id=folder.id, app=folder.app, task_id=folder.task_id, target=target))
-        return found, is_complete
+            volumes.append(FoundVolume(id=folder.id, app=folder.app, task_id=folder.task_id, target=target))
+        return volumes, is_complete
 
     async def blank(self) -> dict[str, str]:
         """Returns the unused volumes to which nothing was written, each with its last task."""
         host = self._host
-        due = {(volume.meta.id, volume.anonymous.task_id) for volume in host.view.volumes if _may_be_blank(volume)}
-        self._written &= due
-        found = {}
+        candidates = {
+            (volume.meta.id, volume.anonymous.task_id) for volume in host.view.volumes if _may_be_blank(volume)
+        }
+        self._written &= candidates
+        last_task_ids = {}
         inherited = {task.inherits for task in host.view.tasks}
-        for volume_id, task_id in sorted(due - self._written):
-            is_held = host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None
-            if is_held or volume_id.partition("-")[0] in inherited:
+        for volume_id, task_id in sorted(candidates - self._written):
+            is_in_use = host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None
+            if is_in_use or volume_id.partition("-")[0] in inherited:
                 continue
             if await trio.to_thread.run_sync(_is_blank, self._volumes.path(volume_id)):
-                found[volume_id] = task_id
+                last_task_ids[volume_id] = task_id
             else:
                 self._written.add((volume_id, task_id))
-        return found
+        return last_task_ids
 
     async def _unknown_folders(self) -> list[LocalVolume]:
         folders = [volume for volume in await self._volumes.list(named=False) if volume.task_id]
@@ -181,9 +185,9 @@ class AnonymousVolumes:
             await trio.to_thread.run_sync(erase.unwritten, data.parent)
         return is_unwritten
 
-    def _report(self, found: FoundVolume) -> None:
+    def _report(self, volume: FoundVolume) -> None:
         if self._host.view.has_trash:
-            self._host.reports.trash(TrashReport(found={found.id: found}))
+            self._host.reports.trash(TrashReport(found={volume.id: volume}))
             self._host.disks.folders_changed.set()
 
 
@@ -199,7 +203,10 @@ def _has_changed(file: Path, since_unix_ms: int) -> bool:
 
 
 def _is_blank(data: Path) -> bool:
-    """Returns False for a folder that got a name and other storage, which a restored cluster has forgotten."""
+    """Returns whether nothing was written to the folder.
+
+    A folder with a claim is never blank: it was given a name and other storage, which a restored cluster has forgotten.
+    """
     return initial_files.is_unwritten(data) and not find_in(data.parent).claim
 
 

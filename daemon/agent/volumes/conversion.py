@@ -14,15 +14,15 @@ from storage.drivers.driver import Driver
 def _target_driver(role: Role) -> Driver:
     """Returns the driver of the new storage. After the switch only its folder matters, which is then the old one."""
     volume = role.volume
-    other = Volume(meta=volume.meta, app=volume.app, storage=volume.conversion.storage)
-    other.claim.CopyFrom(Claim(number=volume.claim.number))
-    return role.host.disks.driver(other, volume.conversion.pool)
+    converted = Volume(meta=volume.meta, app=volume.app, storage=volume.conversion.storage)
+    converted.claim.CopyFrom(Claim(number=volume.claim.number))
+    return role.host.disks.driver(converted, volume.conversion.pool)
 
 
 async def copy(role: Role) -> None:
     """Copies a mounted, unused volume into its new storage."""
-    asked = role.volume.conversion
-    await role.host.evictor.free_pool(asked.pool, asked.storage.size_bytes or role.driver.used_bytes() or 0)
+    request = role.volume.conversion
+    await role.host.evictor.free_pool(request.pool, request.storage.size_bytes or role.driver.used_bytes() or 0)
     await conversion.copy_into(role.driver, _target_driver(role), role.volume.conversion.id)
 
 

@@ -1,7 +1,7 @@
 """Keeps a volume that has held data from being recreated empty: tasks wait while its data is missing.
 
-It also reports which plain folders exist, what this host has of the volumes that the leader searches for, and which
-data here is unused.
+It also reports which *plain folders* (volumes without a claim) exist, what this host has of the volumes that the leader
+searches for, and which data here is unused.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 10.0
 STOPPED_POLL_S = 0.2
-SEARCH_S = 2.0  # while data are missing
+SEARCH_S = 2.0  # poll interval while data is missing
 
 
 class DataGuard:
@@ -43,7 +43,7 @@ class DataGuard:
         open_claimed: OpenVolume,
         may_still_write: Callable[[Volume], bool] = lambda _: False,
     ) -> None:
-        """Takes `may_still_write` as defined by Agent."""
+        """For `may_still_write`, see `Agent.may_still_write`."""
         self._may_still_write = may_still_write
         self._host = host
         self._plain = plain
@@ -52,9 +52,10 @@ class DataGuard:
         self._changed = Signal()
         self._poll_now = Signal()
         self._versions: tuple[int, ...] = ()
-        self._seen: set[str] = set()  # ids of plain folders that were there
-        self._reported_ids: set[str] = set()  # and of those with a report
-        self._all_used_at: tuple[set[str], int] | None = None  # what was known when no folder was left over
+        self._seen: set[str] = set()  # ids of the plain folders that have been seen on disk
+        self._reported_ids: set[str] = set()  # ids of the plain folders that have a report
+        # the inputs of the last scan, if it found no unused folder
+        self._all_used_at: tuple[set[str], int] | None = None
 
     def changed(self) -> None:
         """Signals that the view has changed."""
@@ -128,7 +129,7 @@ class DataGuard:
         """Reports until cancelled."""
         view = self._host.view
         while True:
-            look = self._poll_now.next
+            poll_requested = self._poll_now.next
             if view.complete:
                 try:
                     if await self._rehearsal_data.update():
@@ -140,7 +141,7 @@ class DataGuard:
                     logger.warning("cannot look for the data of volumes: %s", error)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_cancel_after, SEARCH_S if view.sought else POLL_INTERVAL_S, nursery.cancel_scope)
-                await look.wait()
+                await poll_requested.wait()
                 nursery.cancel_scope.cancel()
 
     def _folders(self) -> dict[str, Volume]:
@@ -150,14 +151,14 @@ class DataGuard:
     async def _report_folders(self) -> None:
         before = self._folders()
         reports = self._host.reports
-        there = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
+        present = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
         folders = self._folders()
-        self._seen = (self._seen | there) & folders.keys()
+        self._seen = (self._seen | present) & folders.keys()
         for volume_id in self._reported_ids - folders.keys() - self._host.roles.keys():
             reports.forget_volume(volume_id)
         self._reported_ids = {*folders}
         for volume_id, volume in folders.items():
-            if volume_id in there:
+            if volume_id in present:
                 reports.volume(VolumeReport(volume_id=volume_id, active=True))
             elif volume is before.get(volume_id) and not self._may_create(volume):
                 problem = str(replica.missing_data_error(self._plain.path(volume_id).parent))
@@ -172,14 +173,14 @@ class DataGuard:
         self._host.reports.finds(finds)
 
     async def _report_unused(self) -> None:
-        known = self._host.view.used_volume_ids
-        if (state := (known, self._host.disks.set_aside_count)) == self._all_used_at:
+        used_ids = self._host.view.used_volume_ids
+        if (state := (used_ids, self._host.disks.set_aside_count)) == self._all_used_at:
             return
-        found = await self._host.disks.find_unused(known)
-        ids = [folder.find.volume_id for folder in found if not folder.set_aside_of]
+        unused = await self._host.disks.find_unused(used_ids)
+        ids = [folder.find.volume_id for folder in unused if not folder.set_aside_of]
         unchanged = await self._plain.unchanged(ids) if ids else ()
-        self._all_used_at = None if found else state
-        self._host.disks.report_unused([folder for folder in found if folder.find.volume_id not in unchanged])
+        self._all_used_at = None if unused else state
+        self._host.disks.report_unused([folder for folder in unused if folder.find.volume_id not in unchanged])
 
 
 def _check_found(volume: Volume) -> None:

@@ -1,4 +1,4 @@
-"""Marks the time on the disk of the default pool, so that the leader notices when that disk is put back in time."""
+"""Writes timestamps to the default pool's disk, so that the leader notices when that disk is rolled back."""
 
 from __future__ import annotations
 

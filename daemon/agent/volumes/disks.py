@@ -38,9 +38,9 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 POLL_INTERVAL_S = 3.0
-POLL_DEFAULT_S = 30.0  # if the host has only the default pool
+POLL_DEFAULT_S = 30.0  # poll interval if the host has only the default pool
 ANSWER_S_MAX = 30.0
-UNUSED_MAX = 64  # folders that are reported
+UNUSED_MAX = 64  # limit on the unused folders that are reported
 _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
 
 
@@ -78,7 +78,7 @@ class Disks:
         self._reports = reports
         self._pools: dict[str, Pool] = {}
         self._described: HostStorage | None = None
-        self.set_aside_count = 0  # of folders, since the start
+        self.set_aside_count = 0  # folders moved to the trash since the daemon started
         self.folders_changed = Signal()
         self._unused: Sequence[UnusedData] = ()
         self._threads = {name: trio.CapacityLimiter(1) for name in self.places}  # a hung disk blocks just one
@@ -101,13 +101,13 @@ class Disks:
         return self._driver_class(volume, place)(volume, folder, self._mounts / volume.meta.id)
 
     def _driver_class(self, volume: Volume, place: pools.PoolPlace) -> Callable[[Volume, Path, Path], Driver]:
-        makers: dict[str, Callable[..., Driver]] = {
+        factories: dict[str, Callable[..., Driver]] = {
             IMAGE: Btrfs if volume.storage.file_system == BTRFS else Tracked if is_tracked(volume.storage) else Image,
             MEMORY: Memory,
             BLOCK: partial(Block, device=place.path),
             CSI: self._plugins.driver,
         }
-        return makers.get(volume.storage.driver, Local)
+        return factories.get(volume.storage.driver, Local)
 
     async def read(self, pool: str, reader: Callable[[Path], T]) -> T | None:
         """Calls `reader` with a pool's folder in a thread. Returns None if the disk fails or hangs."""
@@ -119,21 +119,21 @@ class Disks:
 
     async def find(self, volume_id: str) -> VolumeFind:
         """Returns the newest data of a volume in any pool."""
-        found = [VolumeFind()]
+        candidates = [VolumeFind()]
         for name in self.places:
             if (find := await self.read(name, lambda pool: find_in(pool / volume_id))) is not None:
                 find.pool = name
-                found.append(find)
-        return max(found, key=lambda find: (find.kind, find.claim))
+                candidates.append(find)
+        return max(candidates, key=lambda find: (find.kind, find.claim))
 
     async def find_unused(self, known: Collection[str]) -> list[UnusedData]:
         """Returns the unused data in all pools."""
-        found: list[UnusedData] = []
+        unused: list[UnusedData] = []
         for name in self.places:
             for folder in await self.read(name, lambda pool: unused_in(pool, known)) or ():
                 folder.find.pool = name
-                found.append(folder)
-        return found
+                unused.append(folder)
+        return unused
 
     def note_set_aside(self) -> None:
         self.set_aside_count += 1
@@ -163,12 +163,18 @@ class Disks:
                 for place in self.places.values():
                     nursery.start_soon(self._poll, place, changed)
             plugins, problems = await self._plugins.describe()
-            found = [self._pools[name] for name in self.places]
-            self._described = HostStorage(pools=found, plugins=plugins, watchdog=bool(self._config.watchdog))
+            pool_states = [self._pools[name] for name in self.places]
+            self._described = HostStorage(pools=pool_states, plugins=plugins, watchdog=bool(self._config.watchdog))
             self._described.MergeFrom(self._image_support())
             self._report()
-            self._reports.conditions("storage", pool_conditions(found[1:], problems))  # the first has its own
-            quiet = len(found) == 1 and not self._config.csi and found[0].free_bytes and not found[0].problem
+            # the default pool has a condition of its own
+            self._reports.conditions("storage", pool_conditions(pool_states[1:], problems))
+            quiet = (
+                len(pool_states) == 1
+                and not self._config.csi
+                and pool_states[0].free_bytes
+                and not pool_states[0].problem
+            )
             await ticker.sleep(POLL_DEFAULT_S if quiet else POLL_INTERVAL_S)
 
     async def _poll(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:

@@ -26,10 +26,10 @@ from spec.volumes.trash import Entry, eviction_order, inner_entries, is_evictabl
 from storage.drivers.driver import Driver
 
 POLL_S = 0.25
-ENTRY_S_MAX = 60.0  # until one entry is gone; then the work that needs its space is tried regardless
-STUCK_S = 300.0  # after that, nothing waits for the trash, or an import would wait again at each step
+ENTRY_S_MAX = 60.0  # wait for one entry's deletion; then the work that needs its space is tried regardless
+STUCK_S = 300.0  # after such a timeout, nothing waits for this long, or an import would wait at each step
 FREED_S = 1.0  # btrfs frees the space of a snapshot a moment after its deletion
-VOLUME_FREE_SHARE_MIN = 0.1  # that a volume keeps free for its tasks
+VOLUME_FREE_SHARE_MIN = 0.1  # fraction that a volume keeps free for its tasks
 FREE_SHARE_MIN = 0.05
 
 Statvfs = Callable[[Path], os.statvfs_result]
@@ -37,8 +37,8 @@ Statvfs = Callable[[Path], os.statvfs_result]
 
 def lacks_room(status: os.statvfs_result, share_min: float, more_bytes: int = 0) -> bool:
     """Returns whether less than that share of the bytes or inodes would be free after writing `more_bytes`. Pure."""
-    used, whole = used_and_total_bytes(status)
-    return whole - used - more_bytes < share_min * whole or status.f_favail < share_min * status.f_files
+    used, total = used_and_total_bytes(status)
+    return total - used - more_bytes < share_min * total or status.f_favail < share_min * status.f_files
 
 
 def is_futile(entries: Sequence[Entry], status: os.statvfs_result, more_bytes: int) -> bool:
@@ -50,14 +50,17 @@ def is_futile(entries: Sequence[Entry], status: os.statvfs_result, more_bytes: i
 
 
 def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percent: int) -> Entry | None:
-    """Returns the entry that a pool's disk needs to be rid of. Above the watermark, entries go only if that helps to
-    get below it: a disk that is always that full still has a trash. Pure."""
+    """Returns the trash entry to evict from a pool's disk, if any. Pure.
+
+    Above the watermark, entries are evicted only if that can get the disk below it, so that a disk that is always that
+    full still has a trash.
+    """
     if lacks_room(status, FREE_SHARE_MIN):
         return next(iter(eviction_order(entries)), None)
-    used, whole = used_and_total_bytes(status)
-    removed = eviction_order(entries)
-    helps = 0 <= used - whole * high_percent / 100 < sum(entry.record.size_bytes for entry in removed)
-    return removed[0] if helps else None
+    used, total = used_and_total_bytes(status)
+    candidates = eviction_order(entries)
+    helps = 0 <= used - total * high_percent / 100 < sum(entry.record.size_bytes for entry in candidates)
+    return candidates[0] if helps else None
 
 
 class Evictor:
@@ -86,16 +89,19 @@ class Evictor:
         return None if place is None else await self._calls.ask(place.path, partial(self._statvfs, place.path))
 
     def ask(self, entry: Entry | None) -> None:
+        """Asks the leader to evict an entry."""
         if entry is not None and not entry.is_being_deleted:
             self._reports.trash(TrashReport(evict={entry.id: True}))
 
     async def free_pool(self, pool: str, more_bytes: int) -> bool:
-        """Returns when the pool has room for that much, or its trash has nothing more to give. Returns False, and
-        evicts nothing, if the trash has entries and all of them would not be enough."""
+        """Evicts entries until the pool has room for `more_bytes`, or its trash has nothing left to evict.
+
+        Returns False, and evicts nothing, if the trash has entries and all of them would not be enough.
+        """
         return await self._free(partial(self.in_pool, pool), partial(self.pool_status, pool), more_bytes)
 
     async def free_volume(self, driver: Driver, more_bytes: int) -> bool:
-        """Does the same within a mounted volume. The caller must not hold the lock of its role."""
+        """Works like `free_pool` within a mounted volume. The caller must not hold the lock of its role."""
 
         def entries() -> list[Entry]:
             return inner_entries(self._view.volume(driver.volume.meta.id) or Volume())
@@ -108,8 +114,8 @@ class Evictor:
         measure: Callable[[], Awaitable[os.statvfs_result | None]],
         more_bytes: int,
     ) -> bool:
-        restored = {volume.refill.entry_id for volume in self._view.volumes} if entries() else set()
-        for entry in eviction_order(entry for entry in entries() if entry.id not in restored):
+        restoring_ids = {volume.refill.entry_id for volume in self._view.volumes} if entries() else set()
+        for entry in eviction_order(entry for entry in entries() if entry.id not in restoring_ids):
             status = await measure()
             if status is None or not lacks_room(status, FREE_SHARE_MIN, more_bytes):
                 break
@@ -117,11 +123,11 @@ class Evictor:
                 return False
             if trio.current_time() < self._stuck_until_s:
                 break
-            with trio.move_on_after(ENTRY_S_MAX) as waiting:
+            with trio.move_on_after(ENTRY_S_MAX) as timeout:
                 while present := next((other for other in entries() if other.id == entry.id), None):
                     self.ask(present)
                     await trio.sleep(POLL_S)
-            if waiting.cancelled_caught:
+            if timeout.cancelled_caught:
                 self._stuck_until_s = trio.current_time() + STUCK_S
                 break
             await trio.sleep(FREED_S)

@@ -32,7 +32,7 @@ from storage.trash import has_entry, swap
 from storage.volumes import LocalVolumes
 
 IMPORTS_MAX = 4  # at once; restores have their own limit
-ROOM_STEP_BYTES = 4 << 20  # of an archive, between two checks of the free space
+ROOM_STEP_BYTES = 4 << 20  # archive bytes between two checks of the free space
 STORED_S_MAX = 5.0
 POLL_S = 0.05
 Receive = Callable[[], Awaitable[bytes | None]]
@@ -40,7 +40,7 @@ Receive = Callable[[], Awaitable[bytes | None]]
 
 @dataclass(frozen=True)
 class ImportResult:
-    trash_id: str  # of the data that were replaced
+    trash_id: str  # the trash entry of the replaced data
     left_count: int  # files of a restored folder that existed, and were left as they are
 
 
@@ -53,7 +53,7 @@ class VolumeImports:
         self._view = host.view
         self._threads = trio.CapacityLimiter(IMPORTS_MAX)
         self._imports = trio.CapacityLimiter(IMPORTS_MAX)
-        self._under_way: set[str] = set()
+        self._in_progress: set[str] = set()
         volumes.forget_imports()
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
@@ -76,17 +76,17 @@ class VolumeImports:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
         async def unpack(path: Path) -> None:
-            kept_ids = self._evictable_ids(target)
+            evictable_before = self._evictable_ids(target)
             if target.archive_bytes > 0 and not await self._host.make_room(target.volume_id, target.archive_bytes):
                 raise NoSpace(f"the archive of {bytes_text(target.archive_bytes)} does not fit")
             try:
-                done = await unpack_stream(path, receive_with_room, self._threads, before_file)
+                result = await unpack_stream(path, receive_with_room, self._threads, before_file)
             except NoSpace as error:
-                raise NoSpace("; ".join([str(error), *self._eviction_warnings(target, kept_ids)])) from error
-            reply.files = done.file_count
-            reply.bytes = done.byte_count
-            reply.warnings.extend([*done.warnings, *self._eviction_warnings(target, kept_ids)])
-            if not done.file_count:
+                raise NoSpace("; ".join([str(error), *self._eviction_warnings(target, evictable_before)])) from error
+            reply.files = result.file_count
+            reply.bytes = result.byte_count
+            reply.warnings.extend([*result.warnings, *self._eviction_warnings(target, evictable_before)])
+            if not result.file_count:
                 reply.warnings.append("the archive has no files, so the volume is now empty")
 
         if not self._imports.available_tokens:
@@ -143,8 +143,8 @@ class VolumeImports:
         entries = self._host.evictor.evictable_for(self._view.volume(target.volume_id) or Volume())
         return {entry.id for entry in entries if not entry.is_being_deleted}
 
-    def _eviction_warnings(self, target: messages.VolumeTarget, kept_ids: set[str]) -> Iterator[str]:
-        if count := len(kept_ids - self._evictable_ids(target)):
+    def _eviction_warnings(self, target: messages.VolumeTarget, evictable_before: set[str]) -> Iterator[str]:
+        if count := len(evictable_before - self._evictable_ids(target)):
             yield f"the trash has given up {count} of its entries meanwhile, as `fairway events` shows"
 
     async def _wait_released(self, target: messages.VolumeTarget) -> None:
@@ -152,7 +152,9 @@ class VolumeImports:
         with trio.move_on_after(STORED_S_MAX):
             while True:
                 volume = self._view.volume(target.volume_id) or Volume()
-                if target.volume_id not in self._under_way and not any(uses(task, volume) for task in self._view.tasks):
+                if target.volume_id not in self._in_progress and not any(
+                    uses(task, volume) for task in self._view.tasks
+                ):
                     return
                 await trio.sleep(POLL_S)
 
@@ -168,9 +170,9 @@ class VolumeImports:
     async def beside(self, target: messages.VolumeTarget) -> AsyncIterator[Path]:
         """Yields the volume's folder to one caller at a time, then removes what is staged beside it. Raises Refused."""
         name = f"volume {target.app}/{target.volume}"
-        if target.volume_id in self._under_way:
+        if target.volume_id in self._in_progress:
             raise Refused(f"{name} is already being filled", Kind.NOT_POSSIBLE)
-        self._under_way.add(target.volume_id)
+        self._in_progress.add(target.volume_id)
         try:
             async with self._serving.files(target.volume_id) as path:
                 try:
@@ -183,15 +185,17 @@ class VolumeImports:
                             await list_replaced(role)
         except NoSpace as error:
             volume = self._view.volume(target.volume_id)
-            full = f"; {what_is_full(volume)}" if volume is not None else ""
-            both = ". Its old data stay until the import is complete, so it needs room for both" * target.replace
-            raise Refused(f"{name}: {error}{full}{both}", Kind.EXHAUSTED) from error
+            full_hint = f"; {what_is_full(volume)}" if volume is not None else ""
+            replace_hint = (
+                ". Its old data stay until the import is complete, so it needs room for both" * target.replace
+            )
+            raise Refused(f"{name}: {error}{full_hint}{replace_hint}", Kind.EXHAUSTED) from error
         except InvalidMount as error:
             raise Refused(f"{name}: {error}") from error
         except (StorageFailure, OSError) as error:
             raise Refused(f"{name}: {error}", Kind.NOT_POSSIBLE) from error
         finally:
-            self._under_way.discard(target.volume_id)
+            self._in_progress.discard(target.volume_id)
 
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:

@@ -29,14 +29,14 @@ async def list_replaced(role: Role) -> None:
         return
     top = role.driver.data.parent
 
-    def blocking() -> Replaced:
+    def read_entries() -> Replaced:
         take_in_old_folders(top, partial(new_note, Trashed.CAUSE_REPLACED, role.volume))
-        found = Replaced(entries=[record for _, record in inner(top).values()])
+        replaced = Replaced(entries=[record for _, record in inner(top).values()])
         checked_folder(role.driver.data)  # the fence may have unmounted it
-        return found
+        return replaced
 
     try:
-        role.report.replaced.CopyFrom(await trio.to_thread.run_sync(blocking))
+        role.report.replaced.CopyFrom(await trio.to_thread.run_sync(read_entries))
     except (StorageFailure, OSError) as error:
         logger.warning("the trash of volume %s cannot be read: %s", full_name(role.volume), error)
     role.changed.set()
@@ -55,11 +55,11 @@ def trash_steps(role: Role) -> dict[str, Callable[[], Awaitable[str | None]]]:
 
 async def roll_back(role: Role) -> None:
     """Restores the requested snapshot, unless the present data could not be saved first."""
-    asked = role.volume.restore
-    if asked.kept_snapshot_id and asked.kept_snapshot_id not in await role.driver.points():
-        why = role.report.failed.get(asked.kept_snapshot_id, "their snapshot is missing")
-        raise StorageFailure(f"its present data cannot be put into the trash: {why}")
-    await role.driver.roll_back(asked.snapshot.handle)
+    request = role.volume.restore
+    if request.kept_snapshot_id and request.kept_snapshot_id not in await role.driver.points():
+        reason = role.report.failed.get(request.kept_snapshot_id, "their snapshot is missing")
+        raise StorageFailure(f"its present data cannot be put into the trash: {reason}")
+    await role.driver.roll_back(request.snapshot.handle)
 
 
 async def _delete(role: Role, entry_id: str) -> None:

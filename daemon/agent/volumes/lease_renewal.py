@@ -24,11 +24,11 @@ from storage.holds import Holds, Successor
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 0.1  # for another leader, and from a failed call to the next
+POLL_INTERVAL_S = 0.1  # between checks for a new leader, and between retries of a failed call
 ANSWER_S_MAX = 10.0  # rounds go on meanwhile, so a slow answer still counts
-STALL_S_MAX = 60.0  # of the rest of the daemon; after that its volumes are better off on another host
+STALL_S_MAX = 60.0  # renewal ends if the main thread stalls this long; its volumes are better off elsewhere
 EXTEND_S_MAX = 3.0
-UNUSED_S_MAX = 60.0  # of a connection
+UNUSED_S_MAX = 60.0  # a connection is closed after being unused for this long
 NICE = -20
 
 
@@ -67,15 +67,16 @@ class Renewer:
         if self._plan.period_s is not None:
             holds.save()
         self._leader: Leader | None = None
-        self._polled_s = clock.boot_s()  # by the main thread
-        self._failed = False  # the last call to the leader
+        self._polled_s = clock.boot_s()  # when the main thread last polled
+        self._failed = False  # whether the last call to the leader failed
         self._asks_successors = self._stopped = False
         self._thread = thread
         self._followed = trio.Event()
         self._answered = trio.Event()
         self._extended = trio.Event()
         self._token = trio.lowlevel.current_trio_token()
-        self._channels: dict[tuple[str, str, int, int], tuple[grpc.Channel, float]] = {}  # with the last use
+        # values: (channel, time of last use)
+        self._channels: dict[tuple[str, str, int, int], tuple[grpc.Channel, float]] = {}
 
     def follow(self, claims: Mapping[str, Claim]) -> None:
         """Passes the host's current claims to the lease plan."""
@@ -91,12 +92,12 @@ class Renewer:
             return self._plan.why_ended(volume_id, clock.boot_s())
 
     async def answered(self) -> None:
-        """Returns when a lease may have changed since the last call. For one caller."""
+        """Returns when a lease may have changed since the last call. Only one task may call it."""
         await self._answered.wait()
         self._answered = trio.Event()
 
     async def extend(self, stop_id: str) -> None:
-        """Asks for leases that outlast a restart of the daemon; in bounded time."""
+        """Asks for leases that outlast a restart of the daemon, and waits at most `EXTEND_S_MAX` for them."""
         if self._plan.period_s is not None:
             self._plan.stop_id = stop_id
             self._thread.wake()
@@ -112,7 +113,9 @@ class Renewer:
                 if (period_s := self._plan.period_s) is None:
                     await self._followed.wait()
                     continue
-                before, self._leader, self._polled_s = self._leader, self._find_leader(), clock.boot_s()
+                before = self._leader
+                self._leader = self._find_leader()
+                self._polled_s = clock.boot_s()
                 if not started:
                     started = True
                     self._thread.start(self._renew)
@@ -142,7 +145,8 @@ class Renewer:
     def _round(self) -> None:
         with self._editing_plan():
             sent_s = clock.boot_s()
-            request, successors = self._plan.request(), self._plan.to_ask(sent_s)
+            request = self._plan.request()
+            successors = self._plan.to_ask(sent_s)
         if successors and not self._asks_successors:
             names = ", ".join(sorted({successor.name for successor in successors}))
             self._call_on_main_thread(
@@ -183,14 +187,14 @@ class Renewer:
                 self._holds.save()
                 self._call_on_main_thread(lambda: self._answered.set())  # the main thread replaces this event
 
-    def _call_on_main_thread(self, news: Callable[[], None]) -> None:
+    def _call_on_main_thread(self, callback: Callable[[], None]) -> None:
         with contextlib.suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(news)
+            self._token.run_sync_soon(callback)
 
     def _stub(self, host: Leader | Successor) -> Any:
-        place = host.node_id, host.address, host.api_port
+        target = host.node_id, host.address, host.api_port
         key = host.node_id, self._peers.address_of(host.node_id, host.address), host.api_port, self._peers.generation
-        channel = self._channels[key][0] if key in self._channels else self._peers.blocking_channel(*place)
+        channel = self._channels[key][0] if key in self._channels else self._peers.blocking_channel(*target)
         self._channels[key] = channel, clock.boot_s()
         return HostStub(channel)
 

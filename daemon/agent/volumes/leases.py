@@ -1,5 +1,4 @@
-"""Decides how long this host may write to its volumes, and whom to ask for more time. Pure: `now_s` is
-`clock.boot_s`.
+"""Decides how long this host may write to its volumes, and whom to ask for more time. Pure.
 
 The leader starts a lease, and names the *successors*: the hosts that could take the volume over. While the leader
 does not answer, the lease is extended as far as every successor has promised to wait (promises.py). Three rules
@@ -9,6 +8,8 @@ ensure a single writer:
 - A promise counts only if it arrives while the lease is running. A successor that has taken over has waited for the
   end of the lease, so whatever it says later has no effect.
 - The successors change only together with the end of the lease, and no data are sent to other hosts (`Hold.covers`).
+
+All times are readings of `clock.boot_s`.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ LATE_RENEWALS = 2.5  # periods without an answer of the leader, before the succe
 class _Renewal:
     claim: int
     lease_s: float
-    granted_s: float = -math.inf  # when the newest request was sent that the leader granted
+    granted_s: float = -math.inf  # send time of the newest request that the leader granted
     promised_s: dict[str, float] = field(default_factory=dict)  # the same for each successor
-    asked_s: float = -math.inf  # last time while the lease was running
-    refused: bool = False  # by the leader, in its last answer
-    why_ended: str = ""  # the lease before the present one
+    asked_s: float = -math.inf  # time of the last round during which the lease was running
+    refused: bool = False  # whether the leader refused in its last answer
+    why_ended: str = ""  # why the previous lease ended
 
     @property
     def period_s(self) -> float:
@@ -61,10 +62,11 @@ class LeasePlan:
 
     def follow(self, claims: Mapping[str, Claim]) -> None:
         """Sets the claims to renew: all of this host's leased claims, by volume id."""
-        known = self._renewals
-        self._renewals = {volume_id: known.get(volume_id) or _Renewal(0, 0) for volume_id in claims}
+        previous = self._renewals
+        self._renewals = {volume_id: previous.get(volume_id) or _Renewal(0, 0) for volume_id in claims}
         for volume_id, renewal in self._renewals.items():
-            renewal.claim, renewal.lease_s = claims[volume_id].number, claims[volume_id].lease_ms / 1000
+            renewal.claim = claims[volume_id].number
+            renewal.lease_s = claims[volume_id].lease_ms / 1000
 
     def request(self) -> RenewClaimsRequest:
         claims = {volume_id: renewal.claim for volume_id, renewal in self._renewals.items()}
@@ -91,7 +93,7 @@ class LeasePlan:
 
     def to_ask(self, now_s: float) -> dict[Successor, list[str]]:
         """Starts a round, and returns the successors to ask for a promise, each with its volume ids."""
-        asked: dict[Successor, list[str]] = {}
+        requests: dict[Successor, list[str]] = {}
         for volume_id, renewal in self._renewals.items():
             hold = self._holds.get(volume_id)
             if hold is None or not hold.until_s or hold.until_s <= now_s:
@@ -101,9 +103,9 @@ class LeasePlan:
                 continue
             if now_s - renewal.granted_s > LATE_RENEWALS * renewal.period_s:
                 for successor in hold.terms.successors:
-                    asked.setdefault(successor, []).append(volume_id)
+                    requests.setdefault(successor, []).append(volume_id)
                 _extend(hold, renewal, now_s)  # enough by itself where no host could take over
-        return asked
+        return requests
 
     def promised(self, node_id: str, volume_ids: Iterable[str], sent_s: float, now_s: float) -> None:
         """Applies a successor's reply."""

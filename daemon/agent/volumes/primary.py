@@ -1,4 +1,8 @@
-"""Serves a volume whose claim this host holds: mounts it for tasks, applies requested changes, and hands it over."""
+"""Serves a volume whose claim this host holds: mounts it for tasks, applies requested changes, and hands it over.
+
+A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of the volume that is sent to its
+copies.
+"""
 
 from __future__ import annotations
 
@@ -35,26 +39,26 @@ from storage.errors import NoTracker, StorageFailure
 from storage.replica import Missing, point_prefix
 
 POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
-IDLE_S = 2.0  # a volume stays mounted, for the task that follows
+IDLE_S = 2.0  # how long an unused volume stays mounted, for the next task
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
 SOURCE_S_MAX = 30.0
 MEASURE_S = 5.0
-OTHER_COPIES_S_MAX = 2.0  # a move waits for them, since one that misses the final point is then sent in full
+OTHER_COPIES_S_MAX = 2.0  # a move waits for the other copies: one that misses the final point is later resent in full
 UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 
 
 class Primary(Role):
-    _sending: ReplicationSender
+    _sender: ReplicationSender
 
     def __init__(self, host: VolumeHost, volume: Volume) -> None:
         super().__init__(host, volume)
         self._dirty = True  # it may have changed since the newest point
-        self._due_s = 0.0  # of the next point
+        self._due_s = 0.0  # when the next point is due
         self._used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
         self._move_id = ""
         self._delivered = False  # the target of the move has everything
         self._release_s = 0.0  # until when other copies may delay the release
-        self._mark_problem = ""
+        self._point_problem = ""
         self._opened = False
         self.waits_for_lease = False
 
@@ -76,6 +80,7 @@ class Primary(Role):
 
     @property
     def clean(self) -> bool:
+        """Returns whether nothing can have been written since the newest point."""
         return not self._dirty
 
     @property
@@ -86,11 +91,11 @@ class Primary(Role):
 
     @property
     def _has_final_point(self) -> bool:
-        newest = self._sending.newest
+        newest = self._sender.newest
         return newest is not None and newest.is_final
 
     @property
-    def _growth(self) -> str:
+    def _growth_key(self) -> str:
         return f"{GROW}{self.volume.storage.size_bytes}"
 
     @property
@@ -109,21 +114,22 @@ class Primary(Role):
                 if not self.usable:
                     raise StorageFailure("its claim has ended")
                 self._forget_tasks()
-                await self._change()  # ext4 may grow only between two tasks
+                await self._apply_changes()  # ext4 may grow only between two tasks
                 if task_id and task_id not in self.hold.tasks:
                     self.hold.tasks.append(task_id)
                     self.host.holds.save()
-                self._dirty, began_s = True, clock.boot_s()
+                self._dirty = True
+                began_s = clock.boot_s()
                 try:
                     await self._mount()
                 except (StorageFailure, OSError) as error:
                     self.report.problem = "" if self._fenced_since(began_s) else format_error(error)
                     self.report.missing = bool(self.report.problem) and isinstance(error, Missing)
                     raise
-                await self._tidy_once(own_pin_count=int(not task_id))
+                await self._clean_up_once(own_pin_count=int(not task_id))
         return self.driver
 
-    async def _tidy_once(self, own_pin_count: int = 0) -> None:
+    async def _clean_up_once(self, own_pin_count: int = 0) -> None:
         """Finishes what an interrupted import has left in the mounted volume."""
         if not self._opened and DriverCapability.FILES in capabilities(self.volume.storage):
             self._opened = True
@@ -133,7 +139,7 @@ class Primary(Role):
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            self._sending = ReplicationSender(self, self._readable, nursery)
+            self._sender = ReplicationSender(self, self._make_readable, nursery)
             await super().run()
 
     async def step(self) -> float:
@@ -156,9 +162,10 @@ class Primary(Role):
             return await self._discard()
         if awaits_snapshot(volume):
             return POLL_INTERVAL_S
-        self.waits_for_lease, began_s = not self.leased, clock.boot_s()
+        self.waits_for_lease = not self.leased
+        began_s = clock.boot_s()
         if self.waits_for_lease:
-            self._sending.follow(())
+            self._sender.follow(())
             return math.inf
         try:
             return await self._promised_s() or await self._serve()
@@ -192,8 +199,8 @@ class Primary(Role):
                 return math.inf
         if not self._opened and self.usable and volume.storage.driver == IMAGE:
             await self._mount()
-            await self._tidy_once()
-        await self._change()
+            await self._clean_up_once()
+        await self._apply_changes()
         if volume.HasField("conversion") and self._has_users:
             return POLL_INTERVAL_S
         if volume.claim.state == Claim.STATE_RELEASING:
@@ -205,17 +212,17 @@ class Primary(Role):
         return min(await self._replicate(), await self._measure(), await self._unmount_if_idle())
 
     def _forget_tasks(self) -> None:
-        left = [*filter(self.host.has_task, self.hold.tasks)]
-        if left != self.hold.tasks:
-            self.hold.tasks = left
+        remaining = [*filter(self.host.has_task, self.hold.tasks)]
+        if remaining != self.hold.tasks:
+            self.hold.tasks = remaining
             self._due_s = 0.0
-            self.report.failed.pop(self._growth, None)
+            self.report.failed.pop(self._growth_key, None)
             self._used_s = trio.current_time()
             self.host.holds.save()
 
     async def _discard(self) -> float:
-        self._sending.follow(())
-        if not self._in_use and not self._sending.busy:
+        self._sender.follow(())
+        if not self._in_use and not self._sender.busy:
             await conversion.discard(self)
             await self.replica.delete()
             self.report.discarded = self.id
@@ -241,22 +248,22 @@ class Primary(Role):
         if cloned and not (volume.created or record.primary or record.point):
             await self._clone()
         async with self.host.steps:
-            if (found := await replica.activate()) is not None:
-                report.csi.CopyFrom(found)
+            if (csi_state := await replica.activate()) is not None:
+                report.csi.CopyFrom(csi_state)
             if volume.created and (report.problem or volume.claim.state == Claim.STATE_GRANTED):
                 await self._mount()  # the previous host keeps its data until this mount has worked
         if volume.source.HasField("snapshot") and not volume.created and volume.storage.driver == IMAGE:
             await self._mount()  # a clone does not share the trash of its source
             await trio.to_thread.run_sync(erase.remove_superseded, self.driver.data.with_name(trash.INNER))
         if can_be_kept(volume):
-            await self._sending.read_sent()
+            await self._sender.read_sent()
         has_snapshots = volume.storage.driver != CSI and DriverCapability.SNAPSHOT in capabilities(volume.storage)
         if has_snapshots and volume.claim.state == Claim.STATE_GRANTED and not volume.conversion.copied:
-            here = await self.driver.points()
+            points = await self.driver.points()
             await self._mount()  # raises where the fence has hidden them
-            for missing in {snapshot.id for snapshot in volume.snapshots if snapshot.handle} - {*here}:
+            for missing in {snapshot.id for snapshot in volume.snapshots if snapshot.handle} - {*points}:
                 report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
-            self.note_snapshots(here)
+            self.note_snapshots(points)
         if volume.claim.state == Claim.STATE_GRANTED:
             self._used_s = trio.current_time()
         report.active = True
@@ -280,40 +287,40 @@ class Primary(Role):
                 self.host.holds.save()
             self._used_s = trio.current_time()
             if self._has_final_point:  # mounting changes the image
-                self._sending.newest = None
+                self._sender.newest = None
                 self._dirty = True
             await self.replica.check()
             await driver.mount()
         if not self.leased:
             raise StorageFailure("its lease has run out")
 
-    async def _readable(self) -> None:
+    async def _make_readable(self) -> None:
         if is_incremental(self.volume.storage) and not (self._ends_unmounted or self._has_final_point):
             await self._mount()
 
-    async def _change(self) -> None:
+    async def _apply_changes(self) -> None:
         """Applies growth, snapshots, a restore or a conversion. Each is tried once, and reported until acknowledged."""
         volume = self.volume
         report = self.report
         driver = self.driver
-        asked: dict[str, Callable[[], Awaitable[str | None]]] = {}
+        changes: dict[str, Callable[[], Awaitable[str | None]]] = {}
         if volume.created and volume.storage.size_bytes > volume.size_bytes:
-            asked[self._growth] = self._grow
+            changes[self._growth_key] = self._grow
         if volume.created:
             for snapshot in volume.snapshots:
                 may_be_read = self.host.pins[self.id] and snapshot.trash.end != Trashed.END_EVICTED
-                if snapshot.discard and not self._sending.busy and not may_be_read:
-                    asked[DELETE + snapshot.id] = partial(driver.delete_snapshot, snapshot)
+                if snapshot.discard and not self._sender.busy and not may_be_read:
+                    changes[DELETE + snapshot.id] = partial(driver.delete_snapshot, snapshot)
                 elif not snapshot.discard and not snapshot.handle and not (snapshot.HasField("trash") and self._in_use):
-                    asked[snapshot.id] = partial(driver.snapshot, snapshot.id)
+                    changes[snapshot.id] = partial(driver.snapshot, snapshot.id)
         if volume.HasField("restore") and not self._in_use:
-            asked[volume.restore.id] = partial(roll_back, self)
+            changes[volume.restore.id] = partial(roll_back, self)
         if volume.claim.state == Claim.STATE_ACTIVE:
-            asked |= trash_steps(self)
+            changes |= trash_steps(self)
         if volume.HasField("conversion") and not volume.conversion.copied and not self._has_users:
-            asked[volume.conversion.id] = partial(conversion.copy, self)
+            changes[volume.conversion.id] = partial(conversion.copy, self)
         self.note_snapshots([*report.unknown_snapshots])
-        for key, change in asked.items():
+        for key, change in changes.items():
             if key not in report.done and key not in report.failed:
                 try:
                     await self._mount()
@@ -324,63 +331,63 @@ class Primary(Role):
                 self._due_s = 0.0
         if volume.claim.state == Claim.STATE_ACTIVE:
             for results in (report.done, report.failed):
-                for key in {*results} - asked.keys():
+                for key in {*results} - changes.keys():
                     del results[key]
 
     async def _grow(self) -> None:
         volume = self.volume
         if volume.storage.driver == IMAGE:
             await self.host.evictor.free_pool(self.pool, volume.storage.size_bytes - volume.size_bytes)
-        await self.driver.grow(self._in_use or self._sending.busy)
+        await self.driver.grow(self._in_use or self._sender.busy)
 
     async def _replicate(self) -> float:
         """Takes replication points at half the interval: the other half is for sending them."""
         volume = self.volume
-        sending = self._sending
+        sender = self._sender
         copies = retained_copies(volume) if is_incremental(volume.storage) else []
         if volume.claim.state != Claim.STATE_ACTIVE:
             return math.inf
-        sending.follow(self._covered_copies() if copies else ())
+        sender.follow(self._covered_copies() if copies else ())
         if volume.move.id != self._move_id:
             self._move_id = volume.move.id
             self._dirty = True
             self._due_s = 0.0
-            sending.try_again()
+            sender.try_again()
         if not copies:
-            if self._used_s and not sending.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
-                sending.newest = None
+            if self._used_s and not sender.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
+                sender.newest = None
                 self._dirty = True
                 with contextlib.suppress(NoTracker):  # that is no problem until it has a copy
-                    await sending.prune()
+                    await sender.prune()
             return math.inf
-        self._dirty |= sending.newest is None
+        self._dirty |= sender.newest is None
         if self._dirty and trio.current_time() >= self._due_s:
             self._due_s = trio.current_time() + (volume.storage.interval_ms or INTERVAL_MS_DEFAULT) / 2000
             try:
-                await self._mark()
-                self._mark_problem = ""
+                await self._take_point()
+                self._point_problem = ""
             except (StorageFailure, OSError) as error:  # as when it is full: no reason to fail over
-                self._mark_problem = format_error(error)
+                self._point_problem = format_error(error)
         self._report_copies()
         return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
 
-    async def _mark(self) -> None:
-        await self._readable()
-        await self._sending.prune()
+    async def _take_point(self) -> None:
+        await self._make_readable()
+        await self._sender.prune()
         in_use = self._in_use
-        taken = clock.unix_ms()
+        taken_unix_ms = clock.unix_ms()
         suffix = self.driver.final_suffix if self._ends_unmounted else ""
-        name = f"{point_prefix(self.report.claim, taken)}{new_id()[:8]}{suffix}"
+        name = f"{point_prefix(self.report.claim, taken_unix_ms)}{new_id()[:8]}{suffix}"
         await self.driver.mark(name)
-        self._sending.newest = Point(name, taken, is_final=bool(suffix))
+        self._sender.newest = Point(name, taken_unix_ms, is_final=bool(suffix))
         self._dirty = in_use
         self.changed.set()
 
     def _report_copies(self) -> None:
         del self.report.copies[:]
-        self.report.copies.extend(self._sending.copies(self.clean))
+        self.report.copies.extend(self._sender.copies(self.clean))
         for copy in self.report.copies:
-            copy.problem = copy.problem or self._mark_problem
+            copy.problem = copy.problem or self._point_problem
             if copy.problem and copy.node_id == self.volume.move.node_id:
                 self.report.failed[self.volume.move.id] = copy.problem
 
@@ -395,7 +402,7 @@ class Primary(Role):
 
     async def _unmount_if_idle(self) -> float:
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""
-        if self._used_s is None or self._in_use or self._sending.busy:
+        if self._used_s is None or self._in_use or self._sender.busy:
             return math.inf
         idle_s = ATTACHED_IDLE_S if DriverCapability.ATTACH in capabilities(self.volume.storage) else IDLE_S
         if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
@@ -407,28 +414,28 @@ class Primary(Role):
 
     async def _release(self) -> float:
         volume = self.volume
-        sending = self._sending
+        sender = self._sender
         if self._has_users:
             return POLL_INTERVAL_S
         if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._delivered:
-            if self._dirty or sending.newest is None or self._ends_unmounted != self._has_final_point:
+            if self._dirty or sender.newest is None or self._ends_unmounted != self._has_final_point:
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
-                await self._mark()
+                await self._take_point()
                 if self._has_final_point:  # the unmount has ended the transfers that were under way
-                    sending.try_again()
-            sending.follow(self._covered_copies())
+                    sender.try_again()
+            sender.follow(self._covered_copies())
             self._report_copies()
             self._delivered = any(copy.current and copy.node_id == volume.move.node_id for copy in self.report.copies)
             if not self._delivered:
                 return math.inf
             self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
-        others_follow = any(not copy.current and not copy.problem for copy in sending.copies(self.clean))
+        others_follow = any(not copy.current and not copy.problem for copy in sender.copies(self.clean))
         if self._has_final_point and others_follow and trio.current_time() < self._release_s:
             return POLL_INTERVAL_S
-        sending.follow(())
-        if not sending.busy:
-            await self.replica.release(sending.newest.name if sending.newest else "")
+        sender.follow(())
+        if not sender.busy:
+            await self.replica.release(sender.newest.name if sender.newest else "")
             self.report.released = True
         return math.inf
 

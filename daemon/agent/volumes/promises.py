@@ -1,7 +1,7 @@
-"""Tracks this host's promises to the holders of volumes not to take over for the length of a lease. Pure.
+"""Tracks this host's promises not to take a volume over from its holder for the length of a lease. Pure.
 
-A promise outlasts a restart and a power cut, because a daemon assumes that it has promised every volume just before
-it started. So it needs no disk, and a slow one does not delay it.
+A promise outlasts a restart and a power cut, because a daemon assumes that it has promised every volume just before it
+started. So it needs no disk, and a slow one does not delay it.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ class Promises:
 
     def give(self, holder: str, volume_ids: Collection[str], copies: Iterable[Volume], now_s: float) -> list[str]:
         """Promises the requested volumes that have a copy here and still belong to `holder`, and returns their ids."""
-        given = [
+        promised_ids = [
             copy.meta.id
             for copy in copies
             if copy.meta.id in volume_ids and copy.node_id == holder and not copy.claim.revoked
         ]
-        self._given_s.update(dict.fromkeys(given, now_s))
-        return given
+        self._given_s.update(dict.fromkeys(promised_ids, now_s))
+        return promised_ids
 
     def wait_s(self, volume: Volume, now_s: float) -> float:
         """Returns how long this host must still wait before it promotes its copy."""

@@ -1,4 +1,4 @@
-"""Keeps what a rehearsal wrote on this host from passing for the data of any other cluster.
+"""Keeps the data that a rehearsal wrote on this host from being mistaken for that of any other cluster.
 
 A rehearsal's volumes have the ids of the original's, and their folders stay when the host leaves. So the host records
 which volumes it had in a rehearsal, and sets their folders aside once it belongs to a cluster with another history.
@@ -40,15 +40,15 @@ class RehearsalData:
             self._recorded = await trio.to_thread.run_sync(self._read)
         volume_ids = self._recorded[1:]
         count = 0
-        wanted = []
+        lines = []
         if self._recorded and self._recorded[0] not in cluster.histories:
             count = await trio.to_thread.run_sync(self._set_aside, volume_ids)
             volume_ids = []
         if cluster.rehearsal:
-            wanted = [cluster.histories[-1], *sorted({*volume_ids, *(volume.meta.id for volume in self._view.volumes)})]
-        if wanted != self._recorded:
-            await trio.to_thread.run_sync(self._write, wanted)
-            self._recorded = wanted
+            lines = [cluster.histories[-1], *sorted({*volume_ids, *(volume.meta.id for volume in self._view.volumes)})]
+        if lines != self._recorded:
+            await trio.to_thread.run_sync(self._write, lines)
+            self._recorded = lines
         return count
 
     def _read(self) -> list[str]:
@@ -72,6 +72,6 @@ class RehearsalData:
             if volume_id.replace("-", "").isalnum() and (pool / volume_id).exists()
         ]
         for folder in folders:
-            aside = set_aside(folder, new_note(Trashed.CAUSE_DIVERGED, folder.name))
-            logger.warning("%s has the data of an earlier rehearsal; they are kept in %s", folder, aside)
+            new_path = set_aside(folder, new_note(Trashed.CAUSE_DIVERGED, folder.name))
+            logger.warning("%s has the data of an earlier rehearsal; they are kept in %s", folder, new_path)
         return len(folders)

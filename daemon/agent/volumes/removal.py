@@ -28,7 +28,7 @@ class VolumeRemover:
         self._volumes = volumes
         self._view = view
         self._reports = reports
-        self._discarded: set[str] = set()  # ids; the cluster has not forgotten them yet
+        self._discarded: set[str] = set()  # ids of deleted volumes that the cluster has not forgotten yet
         self._wake = trio.Event()
 
     def changed(self) -> None:
@@ -40,14 +40,14 @@ class VolumeRemover:
         while True:
             await self._wake.wait()
             self._wake = trio.Event()
-            due = {
+            to_delete = {
                 volume.meta.id: volume
                 for volume in self._view.volumes
                 if volume.discard and not volume.HasField("claim")
             }
-            self._discarded &= due.keys()
-            for volume_id in sorted(due.keys() - self._discarded):
-                name = f"{due[volume_id].app}/{due[volume_id].meta.name}"
+            self._discarded &= to_delete.keys()
+            for volume_id in sorted(to_delete.keys() - self._discarded):
+                name = f"{to_delete[volume_id].app}/{to_delete[volume_id].meta.name}"
                 try:
                     await self._volumes.remove(volume_id)
                     logger.info("removed volume %s with its data", name)

@@ -1,4 +1,7 @@
-"""Keeps the copies of one volume up to date. Each copy has a sender of its own, so that none waits for another."""
+"""Keeps the copies of one volume up to date. Each copy has a sender of its own, so that none waits for another.
+
+A *point* is a saved state of the volume. It is sent in full, or as the changes since a point that the copy has.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +27,11 @@ logger = logging.getLogger(__name__)
 CHUNK_BYTES = 1 << 20
 CHUNKS_AHEAD_MAX = 2
 ANSWER_S_MAX = 20.0
-STALLED_S_MAX = 600.0  # without a chunk, or until the receiver has written all to disk
+STALLED_S_MAX = 600.0  # timeout for each chunk, and for the receiver to write everything to disk
 FAILURES_UNREPORTED_MAX = 2
 BACK_OFF_S = 0.5
 BACK_OFF_S_MAX = 5.0
-REFUSED_PAUSE_FACTOR = 9  # times the duration of the transfer
+REFUSED_PAUSE_FACTOR = 9  # the pause after a refusal, as a multiple of the transfer's duration
 REFUSED_PAUSE_S_MAX = 600.0
 _NO_ROOM = grpc.StatusCode.RESOURCE_EXHAUSTED
 _NOT_POSSIBLE = grpc.StatusCode.FAILED_PRECONDITION
@@ -43,15 +46,15 @@ class Point:
 
 @dataclass
 class _Sender:
-    told: VolumeCopy
+    status: VolumeCopy  # as reported to the leader
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    has: Point | None = None
+    has: Point | None = None  # the newest point that the copy is known to have
     needs: set[str] | None = None  # points that it builds on or sends; None: not known yet
     stored_unix_ms: int = 0  # the copy's age, as the cluster had it last
     busy: bool = False
-    failures: int = 0  # in a row
-    refusals: int = 0  # the latest of those failures that were refusals of the other host
-    sending_since_s: float | None = None  # in this attempt
+    failures: int = 0  # consecutive failures
+    refusals: int = 0  # how many of the latest failures were refusals by the other host
+    sending_since_s: float | None = None  # when the current attempt began to send
     out_of_space: bool = False  # the copy had no room for the changes beside its last point
 
     def pause_s(self, now_s: float) -> float:
@@ -69,7 +72,7 @@ class ReplicationSender:
     """Sends `newest` whenever the role signals a change."""
 
     def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
-        """Takes `readable`, which makes the points readable and is called under the role's lock."""
+        """`readable` makes the points readable. It is called under the role's lock."""
         self.newest: Point | None = None
         self._sent: SentPoints | None = None
         self._role = role
@@ -79,7 +82,7 @@ class ReplicationSender:
         self._inherited: set[str] | None = None  # points from before this role
 
     async def read_sent(self) -> None:
-        """Reads which points the volume's data have sent. Data without a record count as the newest."""
+        """Reads the record of the points that were sent from this data. Data without a record counts as the newest."""
         volume = self._role.volume
         newest_unix_ms = max([clock.unix_ms(), *(copy.taken_unix_ms for copy in volume.copies)])
         first = point_prefix(volume.claim.number, newest_unix_ms + 1)
@@ -96,11 +99,11 @@ class ReplicationSender:
             sender = self._senders[copy_id]
             if copy.taken_unix_ms < sender.stored_unix_ms:  # its host has lost it
                 sender.has = None
-                sender.told.taken_unix_ms = 0
+                sender.status.taken_unix_ms = 0
                 self._role.changed.set()
             sender.stored_unix_ms = copy.taken_unix_ms
             if self._sent is not None and sender.has is None and (node := self._role.host.view.node(copy.node_id)):
-                sender.told.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent.newest(node.meta.name))
+                sender.status.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent.newest(node.meta.name))
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
@@ -108,7 +111,7 @@ class ReplicationSender:
             if sender.failures:
                 sender.failures = 0
                 sender.refusals = 0
-                sender.told.problem = ""
+                sender.status.problem = ""
                 self._role.changed.set()
 
     @property
@@ -118,8 +121,8 @@ class ReplicationSender:
     def copies(self, clean: bool) -> list[VolumeCopy]:
         """Returns the status of each copy. `clean` means that nothing was written since the newest point."""
         for sender in self._senders.values():
-            sender.told.current = clean and sender.has is not None and sender.has == self.newest
-        return [sender.told for sender in self._senders.values()]
+            sender.status.current = clean and sender.has is not None and sender.has == self.newest
+        return [sender.status for sender in self._senders.values()]
 
     async def prune(self) -> None:
         """Deletes the points that no copy builds on."""
@@ -128,11 +131,11 @@ class ReplicationSender:
         if self._inherited is None:
             self._inherited = {*points}
         self._role.note_snapshots(points)
-        kept = {*self._role.report.unknown_snapshots, *(snapshot.id for snapshot in self._role.volume.snapshots)}
-        kept |= self._role.pinned
+        needed = {*self._role.report.unknown_snapshots, *(snapshot.id for snapshot in self._role.volume.snapshots)}
+        needed |= self._role.pinned
         for sender in self._senders.values():
-            kept |= self._inherited if sender.needs is None else sender.needs
-        await driver.keep_points(kept | ({self.newest.name} if self.newest else set()))
+            needed |= self._inherited if sender.needs is None else sender.needs
+        await driver.keep_points(needed | ({self.newest.name} if self.newest else set()))
 
     async def _run(self, sender: _Sender) -> None:
         role = self._role
@@ -145,7 +148,7 @@ class ReplicationSender:
                     if await self._update(sender):
                         sender.failures = 0
                         sender.refusals = 0
-                        sender.told.problem = ""
+                        sender.status.problem = ""
                         sender.out_of_space = False
                 except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
                     error = innermost(errors)
@@ -153,54 +156,54 @@ class ReplicationSender:
                     code = error.code() if isinstance(error, grpc.aio.AioRpcError) else None
                     sender.out_of_space = code == _NO_ROOM
                     sender.refusals = sender.refusals + 1 if code in (_NO_ROOM, _NOT_POSSIBLE) else 0
-                    if sender.failures > FAILURES_UNREPORTED_MAX and not sender.told.problem:
-                        sender.told.problem = format_error(error)
-                        logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.told.problem)
+                    if sender.failures > FAILURES_UNREPORTED_MAX and not sender.status.problem:
+                        sender.status.problem = format_error(error)
+                        logger.warning("volume %s cannot be copied: %s", full_name(role.volume), sender.status.problem)
                 sender.busy = False
                 role.changed.set()
                 with trio.move_on_after(sender.pause_s(trio.current_time())):
                     while sender.failures:
                         await role.changed.next.wait()
-        del self._senders[sender.told.id]
+        del self._senders[sender.status.id]
         role.changed.set()
 
     async def _update(self, sender: _Sender) -> bool:
-        """Returns False if there was no point to send."""
+        """Sends the newest point and the missing snapshots to a copy. Returns False if there was no point to send."""
         role = self._role
-        node = role.host.view.node(sender.told.node_id)
+        node = role.host.view.node(sender.status.node_id)
         if node is None:
             raise StorageFailure("its host is not in the cluster")
         if role.host.is_copy():
             raise StorageFailure("another machine has this host's key, and keeps the copies")
         channel = role.host.peers.channel(node.meta.id, node.address, node.api_port)
-        asked = self._header()
-        asked.sent = self._sent.newest(node.meta.name) if self._sent is not None else ""
-        there: ListPointsReply = await relay(channel, host_method("ListPoints"), asked, timeout=ANSWER_S_MAX)
+        request = self._header()
+        request.sent = self._sent.newest(node.meta.name) if self._sent is not None else ""
+        remote: ListPointsReply = await relay(channel, host_method("ListPoints"), request, timeout=ANSWER_S_MAX)
         async with role.lock:
             if (point := self.newest) is None:
                 return False
             sender.busy = True
             await self._readable()
-            here = {*await role.driver.points()}
-            if is_incremental(role.volume.storage) and point.name not in here:
+            local_points = {*await role.driver.points()}
+            if is_incremental(role.volume.storage) and point.name not in local_points:
                 self.newest = None  # it was lost, and the role makes another
                 return False
-            common = [name for name in here.intersection(there.points) if name.startswith(COPY_PREFIX)]
+            common = [name for name in local_points.intersection(remote.points) if name.startswith(COPY_PREFIX)]
             parent = max((name for name in common if name != point.name and not sender.out_of_space), default="")
             sender.needs = {parent, point.name}
-        has = {*there.points}
-        if there.newest != point.name:
+        remote_points = {*remote.points}
+        if remote.newest != point.name:
             if self._sent is not None:
                 await trio.to_thread.run_sync(self._sent.note, node.meta.name, point.name)
             await self._send(sender, channel, self._header(point.name, parent))
-            has = has if parent else set()
+            remote_points = remote_points if parent else set()
         sender.needs = {point.name}
-        sender.told.taken_unix_ms = point.taken_unix_ms
+        sender.status.taken_unix_ms = point.taken_unix_ms
         for snapshot in role.volume.snapshots:
-            if snapshot.id in here - has and not snapshot.discard:
+            if snapshot.id in local_points - remote_points and not snapshot.discard:
                 await self._send(sender, channel, self._header(snapshot.id, point.name, snapshot=True))
         sender.has = point
-        sender.told.ahead = False
+        sender.status.ahead = False
         return True
 
     def _header(self, point: str = "", parent: str = "", snapshot: bool = False) -> CopyHeader:
@@ -208,15 +211,15 @@ class ReplicationSender:
         return CopyHeader(volume_id=role.id, claim=role.report.claim, point=point, parent=parent, snapshot=snapshot)
 
     async def _send(self, sender: _Sender, channel: grpc.aio.Channel, header: CopyHeader) -> None:
-        put, get = trio.open_memory_channel[WriteCopyRequest | None](CHUNKS_AHEAD_MAX)
+        send_channel, receive_channel = trio.open_memory_channel[WriteCopyRequest | None](CHUNKS_AHEAD_MAX)
 
         async def read(stalled: trio.CancelScope) -> None:
             async with self._role.driver.sending(header.point, header.parent) as program:
                 while data := await program.receive_some(CHUNK_BYTES):
-                    await put.send(WriteCopyRequest(data=bytes(data)))
+                    await send_channel.send(WriteCopyRequest(data=bytes(data)))
                     stalled.relative_deadline = STALLED_S_MAX
-            await put.send(WriteCopyRequest(end=True))  # only now: the program has succeeded
-            await put.send(None)
+            await send_channel.send(WriteCopyRequest(end=True))  # only now: the program has succeeded
+            await send_channel.send(None)
 
         try:
             with trio.move_on_after(STALLED_S_MAX) as stalled:
@@ -224,7 +227,9 @@ class ReplicationSender:
                     sender.sending_since_s = trio.current_time()
                     nursery.start_soon(read, stalled)
                     await relay(
-                        channel, host_method("WriteCopy"), with_first(WriteCopyRequest(start=header), get.receive)
+                        channel,
+                        host_method("WriteCopy"),
+                        with_first(WriteCopyRequest(start=header), receive_channel.receive),
                     )
         except ExceptionGroup as group:
             raise group.exceptions[0] from None

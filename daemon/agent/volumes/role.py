@@ -1,4 +1,8 @@
-"""Defines a host's role for one volume under one claim. `Copy` is here; `Primary` is in primary.py."""
+"""Defines a host's role for one volume under one claim. `Copy` is here; `Primary` is in primary.py.
+
+A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of the volume that is sent to its
+copies.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ class VolumeHost:
     peers: Peers
     disks: Disks
     holds: Holds
-    has_task: Callable[[str], bool]  # whether something of it may still be here
+    has_task: Callable[[str], bool]  # whether anything of the task with this id may still be here
     is_copy: Callable[[], bool] = lambda: False  # whether the leader has given this host's place to another machine
     promises: Promises = field(default_factory=lambda: Promises(clock.boot_s()))
     roles: dict[str, Role] = field(default_factory=dict)
@@ -98,7 +102,7 @@ class Role:
         self.report = VolumeReport(volume_id=self.id, claim=volume.claim.number)
         self.scope = trio.CancelScope()
         self.changed = Signal()
-        self.lock = trio.Lock()  # around the driver
+        self.lock = trio.Lock()  # guards the driver
         self.pinned: set[str] = set()  # points that a backup reads
         self._operations: set[trio.CancelScope] = set()
 
@@ -140,7 +144,8 @@ class Role:
             except Exception as error:
                 if (problem := format_error(error)) != self.report.problem:
                     logger.warning("volume %s: %s", full_name(self.volume), problem)
-                self.report.problem, self.report.missing = problem, isinstance(error, Missing)
+                self.report.problem = problem
+                self.report.missing = isinstance(error, Missing)
                 self.send_report()
                 await trio.sleep(RETRY_S)
                 continue
@@ -150,9 +155,9 @@ class Role:
 
     def note_snapshots(self, points: Collection[str]) -> None:
         """Reports snapshots that the cluster does not know, as after a restore, so that it adds them again."""
-        known = {self.volume.source.snapshot.id, *(snapshot.id for snapshot in self.volume.snapshots)}
+        known_ids = {self.volume.source.snapshot.id, *(snapshot.id for snapshot in self.volume.snapshots)}
         self.report.unknown_snapshots[:] = sorted(
-            point for point in {*points} - known if not point.startswith(COPY_PREFIX)
+            point for point in {*points} - known_ids if not point.startswith(COPY_PREFIX)
         )
 
     def send_report(self) -> None:
@@ -175,6 +180,7 @@ class Role:
             raise StorageFailure("its claim has ended")
 
     def limit_operations(self) -> None:
+        """Makes the running operations time out when the lease ends."""
         if self._operations and (until_s := self.hold.until_s) is not None:
             for scope in self._operations:
                 scope.relative_deadline = max(until_s - clock.boot_s(), 0)
@@ -187,6 +193,8 @@ class Role:
 
 
 class Copy(Role):
+    """Maintains this host's copy of a volume whose claim another host holds."""
+
     @property
     def _entry(self) -> VolumeCopy:
         entry = copy_on(self.volume, self.host.node_id)
@@ -226,13 +234,13 @@ class Copy(Role):
     async def _check_age(self) -> float:
         """Corrects the cluster if this copy is older than it thinks, or gone, or is back with its disk."""
         entry = self._entry
-        taken = (await self.replica.record()).taken_unix_ms
-        taken = taken if await self.driver.is_whole() else 0
+        taken_unix_ms = (await self.replica.record()).taken_unix_ms
+        taken_unix_ms = taken_unix_ms if await self.driver.is_whole() else 0
         del self.report.copies[:]
-        if taken < entry.taken_unix_ms or (taken and not entry.taken_unix_ms):
-            self.report.copies.add(id=entry.id, taken_unix_ms=taken)
+        if taken_unix_ms < entry.taken_unix_ms or (taken_unix_ms and not entry.taken_unix_ms):
+            self.report.copies.add(id=entry.id, taken_unix_ms=taken_unix_ms)
             self.host.reports.forget_volume(self.id)  # force a resend of an identical report
-        return math.inf if taken else ABSENT_S
+        return math.inf if taken_unix_ms else ABSENT_S
 
     async def points(self, sent: str) -> ListPointsReply:
         await self.end_operations()  # the sender has given up on them

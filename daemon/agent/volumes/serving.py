@@ -32,8 +32,8 @@ class VolumeServing:
         self._data_guard = data_guard
 
     def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
-        given = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, clock.boot_s())
-        return messages.PromiseReply(volume_ids=given)
+        promised_ids = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, clock.boot_s())
+        return messages.PromiseReply(volume_ids=promised_ids)
 
     async def list_points(self, header: messages.CopyHeader, node_id: str) -> messages.ListPointsReply:
         with _errors_as_refusals():
@@ -93,9 +93,9 @@ class VolumeServing:
                 await trio.to_thread.run_sync(checked_folder, path)
                 if not request.snapshot:
                     await trio.to_thread.run_sync(population.finish, path)
-                top = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+                folder_fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
                 packing = Packing(exact=True)
-                with contextlib.closing(packing.pack(top, ".")) as chunks:
+                with contextlib.closing(packing.pack(folder_fd, ".")) as chunks:
                     while chunk := await trio.to_thread.run_sync(next, chunks, b""):
                         await send(messages.ExportVolumeReply(data=chunk))
                 if packing.warnings:

@@ -31,10 +31,10 @@ from storage.unused import old_aside_folders, unknown_folders
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 10.0
-SPACE_POLL_S = 1.0  # while the trash has entries here
+SPACE_POLL_S = 1.0  # between checks of the free space, while the trash has entries here
 PAUSE_S = 0.1
-WATERMARK_S = 15.0  # the garbage collector frees images and logs first
-FOUND_MAX = 200  # in one report
+WATERMARK_S = 15.0  # wait above the watermark before evicting: the garbage collector frees images and logs first
+FOUND_MAX = 200  # folders in one report
 
 
 class HostTrash:
@@ -81,33 +81,33 @@ class HostTrash:
         view = self._host.view
         disks = self._host.disks
         unchecked = [volume for volume in view.volumes if volume.meta.id not in self._checked_ids]
-        found, is_complete = await self._anonymous.unknown()
+        folders, is_complete = await self._anonymous.unknown()
         for pool in disks.places:
             notes = await disks.read(pool, partial(_notes_in, view.used_volume_ids, unchecked))
             is_complete = is_complete and notes is not None
             for note in notes or ():
                 note.pool = pool
-                found.append(note)
+                folders.append(note)
         if is_complete:
             self._checked_ids = (self._checked_ids & view.used_volume_ids) | {volume.meta.id for volume in unchecked}
-        self._host.reports.trash(TrashReport(found={volume.id: volume for volume in found[:FOUND_MAX]}))
-        return bool(found) or not is_complete
+        self._host.reports.trash(TrashReport(found={volume.id: volume for volume in folders[:FOUND_MAX]}))
+        return bool(folders) or not is_complete
 
     async def _report_sizes(self) -> bool:
         host = self._host
         blank = await self._anonymous.blank()
         host.reports.trash(TrashReport(blank=blank))
         trashed = map(whole_entry, filter(in_trash, host.view.volumes))
-        due = {entry.id: entry.volume for entry in trashed if not entry.record.HasField("size_bytes")}
-        self._sizes = {key: size for key, size in self._sizes.items() if key in due}
-        for key, volume in due.items():
+        unmeasured = {entry.id: entry.volume for entry in trashed if not entry.record.HasField("size_bytes")}
+        self._sizes = {key: size for key, size in self._sizes.items() if key in unmeasured}
+        for key, volume in unmeasured.items():
             is_open = not volume.HasField("claim") or (volume.claim.state == Claim.STATE_ACTIVE and not volume.problem)
             if key not in self._sizes and is_open and (place := host.disks.places.get(volume.pool or DEFAULT_POOL)):
                 folder = place.path / volume.meta.id
                 if await trio.to_thread.run_sync(has_data, folder):
                     self._sizes[key] = await trio.to_thread.run_sync(size_bytes, folder, abandon_on_cancel=True)
         host.reports.trash(TrashReport(sizes=self._sizes))
-        return bool(due or blank)
+        return bool(unmeasured or blank)
 
     async def _watch_space(self) -> bool:
         host = self._host
@@ -133,7 +133,7 @@ class HostTrash:
             evictor.ask(victim)
 
 
-def _notes_in(known: Collection[str], unchecked: Sequence[Volume], pool: Path) -> list[FoundVolume]:
+def _notes_in(known_ids: Collection[str], unchecked: Sequence[Volume], pool: Path) -> list[FoundVolume]:
     """Returns the notes of a pool's unknown folders, after taking in what earlier versions set aside. Blocks."""
     if pool.is_block_device():
         return []
@@ -145,4 +145,4 @@ def _notes_in(known: Collection[str], unchecked: Sequence[Volume], pool: Path) -
         take_in_old_folders(folder, partial(new_note, Trashed.CAUSE_REPLACED, volume))
     for folder, origin_id in old_aside_folders(pool):
         set_aside(folder, new_note(Trashed.CAUSE_DIVERGED, origin_id))
-    return [*filter(None, map(pool_note, unknown_folders(pool, known)))]
+    return [*filter(None, map(pool_note, unknown_folders(pool, known_ids)))]

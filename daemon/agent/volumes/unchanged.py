@@ -22,14 +22,17 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
     """Polls and reports until cancelled."""
     while True:
         try:
-            kept = [task for task in view.tasks if is_kept(task.spec)]  # which go on writing on a host that is lost
-            plain = (
+            # tasks with `on_disconnect: keep` go on writing on a lost host
+            kept_tasks = [task for task in view.tasks if is_kept(task.spec)]
+            plain_volumes = (
                 volume
                 for volume in filter(is_named, view.volumes)
                 if not volume.discard and not volume.HasField("claim")
             )
-            own = sorted(volume.meta.id for volume in plain if not any(uses(task, volume) for task in kept))
-            reports.volumes_unchanged(list(await volumes.unchanged(own)) if own else [])
+            volume_ids = sorted(
+                volume.meta.id for volume in plain_volumes if not any(uses(task, volume) for task in kept_tasks)
+            )
+            reports.volumes_unchanged(list(await volumes.unchanged(volume_ids)) if volume_ids else [])
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)
             reports.volumes_unchanged([])

@@ -16,15 +16,15 @@ from spec.volumes.storage import DriverCapability, capabilities
 
 async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
     """Samples the mounted volumes, leaving out those that do not answer in time."""
-    found: list[VolumeSample] = []
+    samples: list[VolumeSample] = []
 
     async def measure(role: Primary) -> None:
         if (status := await space.measure(role.driver)) is not None:
-            (used, whole) = used_and_total_bytes(status)
+            (used, total) = used_and_total_bytes(status)
             meta = role.volume.meta
             names = meta.id, meta.tenant or "default", role.volume.app, meta.name
             read_only = bool(status.f_flag & os.ST_RDONLY)
-            found.append(VolumeSample(*names, whole, used, status.f_files, status.f_favail, read_only))
+            samples.append(VolumeSample(*names, total, used, status.f_files, status.f_favail, read_only))
 
     async with trio.open_nursery() as nursery:
         for role in host.roles.values():
@@ -34,4 +34,4 @@ async def sample_volumes(host: VolumeHost) -> list[VolumeSample]:
                 and DriverCapability.GROW in capabilities(role.volume.storage)
             ):
                 nursery.start_soon(measure, role)
-    return sorted(found, key=lambda sample: sample.volume_id)
+    return sorted(samples, key=lambda sample: sample.volume_id)
