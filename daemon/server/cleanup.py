@@ -82,7 +82,7 @@ async def _stop_tasks(config: Config, runtime: Runtime) -> None:
     if not running:
         return
     view = await trio.to_thread.run_sync(_saved_view, config)
-    saved = {task.meta.id: task for task in view.tasks}
+    saved_tasks = {task.meta.id: task for task in view.tasks}
     hooks = TaskHooks(runtime, TaskFolders.of(config.host).notes)
 
     async def stop(task: Task) -> None:
@@ -93,7 +93,7 @@ async def _stop_tasks(config: Config, runtime: Runtime) -> None:
         except (RuntimeFailure, OSError) as error:
             log.warning("task %s: %s", task.meta.name, error)
 
-    await stop_in_order([_task_of(container, saved) for container in running], view, stop, trio.current_time())
+    await stop_in_order([_task_of(container, saved_tasks) for container in running], view, stop, trio.current_time())
 
 
 def _saved_view(config: Config) -> HostView:
@@ -128,6 +128,8 @@ async def _delete_containers(runtime: Runtime) -> None:
 def _unmount(run_folder: Path) -> None:
     """Unmounts everything below the folder, such as the tmpfs for secrets, deepest first (proc_pid_mountinfo(5))."""
     prefix = f"{run_folder}/"
-    places = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
-    for place in sorted(filter(lambda place: place.startswith(prefix), places), key=len, reverse=True):
-        unmount(Path(place))
+    mount_points = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
+    for mount_point in sorted(
+        filter(lambda mount_point: mount_point.startswith(prefix), mount_points), key=len, reverse=True
+    ):
+        unmount(Path(mount_point))

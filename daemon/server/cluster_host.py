@@ -91,9 +91,9 @@ class ClusterHost:
                 with trio.fail_after(FIRST_LEADERSHIP_S_MAX):  # hosts that join at once must find a leader
                     while first is not None and leadership.current is None:
                         await leadership.wait_changed()
-            host = methods_of(HOST, [handler for feature in features for handler in feature.host_handlers])
+            host_methods = methods_of(HOST, [handler for feature in features for handler in feature.host_handlers])
             task_status.started(
-                RunningHost(parts, host, _control_methods(voter, features) if voter is not None else {})
+                RunningHost(parts, host_methods, _control_methods(voter, features) if voter is not None else {})
             )
             await parts.agent.removed_from_cluster.wait()
             logger.warning("this host was removed from the cluster; stopping its tasks")
@@ -110,7 +110,7 @@ class ClusterHost:
     async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
         config = self._config
         identity = self._identity
-        known = [
+        raft_peers = [
             Peer(node.node_id, node.address, node.raft_port)
             for node in identity.membership.nodes
             if node.node_id != identity.node_id
@@ -118,7 +118,7 @@ class ClusterHost:
         settings = raft_settings(config, identity, first is not None, self._directory.own_address())
         settings = replace(settings, address_of=self._peer_addresses.address_of)
         await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
-        member = self._machine.consensus(settings, known, self._tls)
+        member = self._machine.consensus(settings, raft_peers, self._tls)
         await nursery.start(member.run)
         if first is not None:
             with trio.fail_after(FIRST_LEADERSHIP_S_MAX):

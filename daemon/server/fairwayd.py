@@ -56,18 +56,19 @@ class Fairwayd:
         self.life = DaemonLifecycle(config.host, machine.versions())
         self.earlier = EarlierState(config, machine.system.machine_id)
         self.lost_identity = LostIdentity(config, machine)
-        self.copy_problem = ""  # the identity on disk is another host's, and is not used
+        self.copy_problem = ""  # set if the identity on disk is another host's; it is then not used
         self._starting: trio.Event | None = None  # exists while starting from the files on disk; set when done
-        self._belongs = False  # to a cluster, according to the files on disk
+        self._is_member = False  # whether the files on disk make this host a cluster member
         self._config = config
         self._machine = machine
         self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the running ClusterHost, by name
         self._nursery: trio.Nursery | None = None
-        self._membership_scope: tuple[trio.CancelScope, trio.Event] | None = None  # to end it, and when it has ended
+        # the running ClusterHost's cancel scope, and an event that is set when it has ended
+        self._membership_scope: tuple[trio.CancelScope, trio.Event] | None = None
         self._removal: trio.Event | None = None  # set when the running ClusterHost learns of its removal
         self._portal: Portal | None = None
         self._local = LocalApi(config, self, machine)
-        self._only: TextIO | None = None  # held for as long as this process lives
+        self._only: TextIO | None = None  # the single-instance lock, held for as long as this process lives
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves until cancelled. Raises Refused if the socket or a port is unavailable, and MemberFault."""
@@ -77,11 +78,12 @@ class Fairwayd:
         await trio.to_thread.run_sync(self.life.begin)
         identity = await trio.to_thread.run_sync(self.lost_identity.load)
         if identity is not None:
-            at_home = self._machine.sockets.is_own_address(identity.membership.address)
-            self.copy_problem = await trio.to_thread.run_sync(self.earlier.copy_problem, identity, at_home)
+            has_same_address = self._machine.sockets.is_own_address(identity.membership.address)
+            self.copy_problem = await trio.to_thread.run_sync(self.earlier.copy_problem, identity, has_same_address)
         local = self._local
         async with trio.open_nursery() as nursery:
-            self._nursery, self._portal = nursery, self._machine.portal(nursery)
+            self._nursery = nursery
+            self._portal = self._machine.portal(nursery)
             if identity is not None and not self.copy_problem:
                 peers = self._machine.peers(NodeTls(identity))
                 self.copy_problem = await voter_copy_problem(self._config, identity, self._machine.sockets, peers)
@@ -96,7 +98,7 @@ class Fairwayd:
                 if self.copy_problem:
                     logger.error("this host stays out of its cluster: %s", self.copy_problem)
                 elif identity is not None:
-                    self._belongs = True
+                    self._is_member = True
                     with self._start_under_way():
                         await self.enter(identity, None)
                 if self._config.join.addresses:
@@ -157,7 +159,7 @@ class Fairwayd:
                 await change()
             finally:
                 identity = await trio.to_thread.run_sync(self.lost_identity.load)
-                self._belongs = identity is not None
+                self._is_member = identity is not None
                 parts = await self.enter(identity, None) if identity is not None else None
         if parts is None:
             raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
@@ -177,7 +179,7 @@ class Fairwayd:
         try:
             yield
         finally:
-            if not self._belongs:
+            if not self._is_member:
                 self.phase = "new" if before == "member" else before  # its identity may be gone by now
             self._starting = None
             started.set()
@@ -201,7 +203,7 @@ class Fairwayd:
         try:
             await self._serve_membership(identity, first, ended, task_status)
         finally:
-            if self.leaving and not self._belongs:
+            if self.leaving and not self._is_member:
                 self.phase = "removed"  # only now: whoever waits for it may join again at once
             self._membership_scope = self._removal = None
             ended.set()
@@ -239,7 +241,7 @@ class Fairwayd:
             ):
                 self.parts = parts
                 self.phase = "member"
-                self._belongs = True
+                self._is_member = True
                 nursery.start_soon(parts.link.connection.run)
                 task_status.started(parts)
                 try:
@@ -255,7 +257,7 @@ class Fairwayd:
 
     def _leave(self, identity: Identity) -> None:
         """Forgets the cluster that removed this host. The last Raft state is kept for inspection."""
-        self._belongs = False
+        self._is_member = False
         self.earlier.note_left(identity.membership.cluster_name)
         identity.forget()
         set_aside(self._config.host.state_folder / "raft")
@@ -284,7 +286,7 @@ class Fairwayd:
         )
 
     def _require_parts(self) -> Parts:
-        if self.parts is None and self._belongs:
+        if self.parts is None and self._is_member:
             raise Refused(NOT_READY, Kind.UNAVAILABLE)
         if self.parts is None and self.lost_identity.damage:
             raise Refused(f"{self.lost_identity.damage}; `fairway status` says what to do", Kind.NOT_POSSIBLE)
@@ -296,15 +298,15 @@ class Fairwayd:
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
         parts = self._require_parts()
-        runs = method.rule.served_by
+        served_by = method.rule.served_by
         voter = parts.voter
         # Without a vote, the store may be too old to know tenants and an account's rights. It then serves only an
         # operator's diagnosis of the cluster, or an operator who has no leader to ask.
         is_diagnosis = method.rule.scope is Scope.CLUSTER or not parts.link.connection.connected
         may_be_stale = is_diagnosis and not caller.has_account
-        if voter is not None and runs is ServedBy.ANY_VOTER and (may_be_stale or voter.has_vote):
+        if voter is not None and served_by is ServedBy.ANY_VOTER and (may_be_stale or voter.has_vote):
             return False
-        if voter is not None and runs is ServedBy.CURRENT_VOTER and await voter.is_up_to_date():
+        if voter is not None and served_by is ServedBy.CURRENT_VOTER and await voter.is_up_to_date():
             return False
         forwarder = parts.link.forwarder
         return await forwarder.redirect(method, caller, context, receive, send, request)

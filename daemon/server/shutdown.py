@@ -21,7 +21,8 @@ POLL_INTERVAL_S = 0.2
 LEADERLESS_S_MAX = 10.0  # longer than an election; when all hosts shut down, nobody is left to move tasks
 VOTE_S_MAX = 20.0
 EXTEND_INTERVAL_S = 5.0
-SILENT_S_MAX = 60  # then systemd kills the daemon, and fairway-shutdown.service stops the remaining tasks
+# without an extension for this long, systemd kills the daemon, and fairway-shutdown.service stops the remaining tasks
+SILENT_S_MAX = 60
 
 
 async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
@@ -80,14 +81,14 @@ async def _wait_drained(parts: Parts, seconds_max: float) -> None:
     logger.info("this host shuts down: waiting up to %g s for its tasks to move", seconds_max)
     began_s = heard_s = trio.current_time()
     view = parts.agent.view
-    while (left := sum(not ended(task) for task in view.tasks)) or any(
+    while (task_count := sum(not ended(task) for task in view.tasks)) or any(
         volume.HasField("move") for volume in view.volumes
     ):
         now_s = trio.current_time()
         heard_s = now_s if parts.link.connection.connected else heard_s
         if now_s - began_s >= seconds_max or now_s - heard_s >= LEADERLESS_S_MAX:
-            logger.warning("shutting down after %.0f s; tasks that have not moved: %d", now_s - began_s, left)
+            logger.warning("shutting down after %.0f s; tasks that have not moved: %d", now_s - began_s, task_count)
             return
-        notify(f"STATUS=draining; tasks left: {left}")
+        notify(f"STATUS=draining; tasks left: {task_count}")
         await trio.sleep(POLL_INTERVAL_S)
     logger.info("this host is drained")

@@ -17,7 +17,7 @@ from runtime.runtime import Runtime
 
 TASK_WAIT_S_MAX = 5.0  # the caller may learn of the task before its host does
 POLL_INTERVAL_S = 0.05
-NO_CONTAINER = 125  # the exit code, as docker has it
+NO_CONTAINER = 125  # Docker's exit code for a container that could not be started
 OBSERVER_END_S_MAX = 3.0
 END_S_MAX = 10.0  # from the end of the output until the process exits
 
@@ -25,16 +25,16 @@ END_S_MAX = 10.0  # from the end of the output until the process exits
 async def serve_attach(
     runtime: Runtime,
     attachments: Attachments,
-    known: Callable[[str], bool],
+    has_task: Callable[[str], bool],
     start: ExecStart,
     receive: Receive,
     send: Send,
 ) -> None:
-    """Streams until the process ends; a disconnect ends the task. `known` tells whether the host has a task."""
+    """Streams until the process ends; a disconnect ends the task. `has_task` tells whether the host has a task."""
     with trio.move_on_after(TASK_WAIT_S_MAX):
-        while not known(start.task_id):  # noqa: ASYNC110 the view has no events for single tasks
+        while not has_task(start.task_id):  # noqa: ASYNC110 the view has no events for single tasks
             await trio.sleep(POLL_INTERVAL_S)
-    if not known(start.task_id):
+    if not has_task(start.task_id):
         raise Refused("the task is no longer on its host", Kind.NOT_FOUND)
     attachment = attachments.of(start.task_id)
     if attachment.attached.is_set():
@@ -65,7 +65,7 @@ async def serve_observer(runtime: Runtime, start: ExecStart, receive: Receive, s
     except NotFound as error:
         raise Refused("the task is no longer running on its host", Kind.NOT_FOUND) from error
 
-    async def received() -> ExecInput | None:
+    async def receive_input() -> ExecInput | None:
         while True:
             message: ExecInput | None = await receive()
             if message is None or not message.HasField("close_stdin"):
@@ -76,7 +76,7 @@ async def serve_observer(runtime: Runtime, start: ExecStart, receive: Receive, s
             await session.resize(start.size.columns, start.size.rows + 1)
             await session.resize(start.size.columns, start.size.rows)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(forward_input, session, received)
+            nursery.start_soon(forward_input, session, receive_input)
             async for stream, data in session.outputs():
                 await send(ExecOutput(stderr=data) if stream == "stderr" else ExecOutput(stdout=data))
             code = None
@@ -95,11 +95,11 @@ async def serve_observer(runtime: Runtime, start: ExecStart, receive: Receive, s
 async def _wait_created(attachment: Attachment) -> None:
     async with trio.open_nursery() as nursery:
 
-        async def over() -> None:
+        async def cancel_when_over() -> None:
             await attachment.over.wait()
             nursery.cancel_scope.cancel()
 
-        nursery.start_soon(over)
+        nursery.start_soon(cancel_when_over)
         await attachment.made.wait()
         nursery.cancel_scope.cancel()
     if attachment.over.is_set() and not attachment.problem:

@@ -27,11 +27,13 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
     if row is None:
         raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(STORED_BY_NAME))}")
     find = _FINDERS.get(row.word)
-    found = list(find(store, request.name) if find is not None else _matching_objects(store, row.plural, request.name))
-    if not found and (request.name or find is not None):
+    matches = list(
+        find(store, request.name) if find is not None else _matching_objects(store, row.plural, request.name)
+    )
+    if not matches and (request.name or find is not None):
         raise Refused(f"there is no {request.kind} {request.name!r}", Kind.NOT_FOUND)
     reply = control.InspectReply()
-    getattr(reply, row.plural).extend(map(without_secrets, found))
+    getattr(reply, row.plural).extend(map(without_secrets, matches))
     fill_specs(reply.tasks)
     for volume in reply.volumes:
         for snapshot in [snapshot for snapshot in volume.snapshots if snapshot.HasField("trash")]:
@@ -63,18 +65,18 @@ def _cluster(store: Store, name: str) -> Iterable[Message]:
 
 
 def _image(store: Store, name: str) -> Iterable[Message]:
-    def means(image: objects.Image) -> bool:
+    def matches(image: objects.Image) -> bool:
         familiar = image.meta.name.removeprefix("docker.io/").removeprefix("library/")
         return name in (image.meta.id, image.meta.name, image.manifest_digest, familiar)
 
-    return [image for image in store.table(objects.Image) if means(image)]
+    return [image for image in store.table(objects.Image) if matches(image)]
 
 
 def _file(kind: objects.FileKind.ValueType) -> Finder:
     def find(store: Store, name: str) -> Iterable[Message]:
-        found = [file for file in store.table(objects.TaskFile) if file.kind == kind and not file.in_trash]
-        named = [file for file in found if name in (file.meta.id, file.meta.name)]
-        return sorted(named, key=lambda file: file.version)
+        files = [file for file in store.table(objects.TaskFile) if file.kind == kind and not file.in_trash]
+        matches = [file for file in files if name in (file.meta.id, file.meta.name)]
+        return sorted(matches, key=lambda file: file.version)
 
     return find
 

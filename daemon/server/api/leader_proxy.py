@@ -29,10 +29,10 @@ from proto.process.grpc_trio import call
 from proto.rules.metadata import REGION, TENANT
 
 CALL_TIMEOUT_S = 60.0
-ELECTION_S_MAX = 4.5  # where a majority is up: the first round may end in a split vote
+ELECTION_S_MAX = 4.5  # longest election while a majority is up; the first round may end in a split vote
 POLL_INTERVAL_S = 0.05
 WATCH_S = 0.25  # between checks of who leads while a call is in progress
-ANSWER_S_MAX = 2.0  # within which a healthy host answers
+ANSWER_S_MAX = 2.0  # a healthy host answers within this time
 _SUPERSEDED = "superseded"  # the code of a former leader's refusal: it did nothing, and knows who leads now
 _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
@@ -43,7 +43,7 @@ STOPPED = "this host takes no part in the cluster's decisions: {fault}. Containe
 
 
 class Forwarder:
-    """Runs an operator's call here where this host leads, else on the leader."""
+    """Runs an operator's call locally if this host leads, and otherwise forwards it to the leader."""
 
     def __init__(
         self,
@@ -54,14 +54,14 @@ class Forwarder:
         node_id: str,
         why_no_leader: Callable[[], str] = lambda: NO_LEADER,
     ) -> None:
-        """Takes `fault`, which returns why this host takes no part in consensus, or "" if it does."""
+        """`fault` returns why this host takes no part in consensus, or "" if it does."""
         self._leads = leads
         self._fault = fault
         self._why_no_leader = why_no_leader
         self._leader = leader
         self._peers = peers
         self._node_id = node_id
-        self._lost_s: float | None = None  # since when nobody is known to lead
+        self._lost_s: float | None = None  # since when no leader is known
 
     def leader_heard(self) -> None:
         """Resets the leaderless timer, so that the next outage is timed separately even if no call comes between."""
@@ -74,25 +74,25 @@ class Forwarder:
         failed_s: float | None = None  # when the first attempt failed
         patient_until_s = trio.current_time() + ELECTION_S_MAX
         while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
-            once = not method.is_repeatable(request)
-            if once and trio.current_time() < patient_until_s and not await self._still_leads(leader):
+            not_repeatable = not method.is_repeatable(request)
+            if not_repeatable and trio.current_time() < patient_until_s and not await self._still_leads(leader):
                 await trio.sleep(POLL_INTERVAL_S)
                 continue
             work = partial(self._forward, leader, method, caller, context, receive, send, request)
             try:
                 if await self._run_unless_frozen(leader, work, needs_leader=caller.has_account):
                     return True
-                if once:
+                if not_repeatable:
                     raise Refused(OUTCOME_UNKNOWN, Kind.UNAVAILABLE)
             except grpc.aio.AioRpcError as error:
                 failed_s = trio.current_time() if failed_s is None else failed_s
-                late = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_superseded(leader)
+                timed_out = trio.current_time() > failed_s + ELECTION_S_MAX and not self._is_superseded(leader)
                 if error.code() != grpc.StatusCode.UNAVAILABLE:
                     raise
                 if refusal_code(error) == _SUPERSEDED:
-                    if late or method.is_stream:
+                    if timed_out or method.is_stream:
                         raise Refused(NO_LEADER, Kind.UNAVAILABLE) from None
-                elif late or once:
+                elif timed_out or not_repeatable:
                     if await self._answers(leader):
                         raise
                     raise Refused(OUTCOME_UNKNOWN, Kind.UNAVAILABLE) from None
@@ -125,8 +125,8 @@ class Forwarder:
                 return
 
     def _is_superseded(self, leader: Leader) -> bool:
-        known = self._leader()
-        return self._leads() or (known is not None and known.node_id != leader.node_id)
+        current = self._leader()
+        return self._leads() or (current is not None and current.node_id != leader.node_id)
 
     async def _still_leads(self, leader: Leader) -> bool:
         """Asks the leader whether it still leads, as this host learns that late. Leaves refusals to the call."""
@@ -198,9 +198,9 @@ class Forwarder:
 
 
 def _metadata(caller: Caller) -> tuple[tuple[str, str], ...]:
-    of_regions = (REGION, caller.region), (BEHALF_KEY, caller.peer.on_behalf if caller.peer is not None else "")
-    usual = (CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)
-    return *usual, *(header for header in of_regions if header[1])
+    region_headers = (REGION, caller.region), (BEHALF_KEY, caller.peer.on_behalf if caller.peer is not None else "")
+    headers = (CALLER_KEY, caller.actor), (TENANT, caller.tenant), (ORIGIN_KEY, caller.origin)
+    return *headers, *(header for header in region_headers if header[1])
 
 
 def _was_forwarded(context: Context) -> bool:

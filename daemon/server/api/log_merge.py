@@ -21,13 +21,13 @@ class Source:
         silent: host.LogChunk | None,
         newest_first: bool,
     ) -> None:
-        """Takes `silent`, the chunk that ends this log if its host does not answer in time."""
+        """`silent` is the chunk that ends this log if its host does not answer in time."""
         self._channel = channel
         self._answer_s_max = answer_s_max
         self._silent = silent
         self._sign = -1 if newest_first else 1
         self._chunk = host.LogChunk()
-        self._place = 0
+        self._index = 0
         self._reached = -math.inf  # no later key is lower, as far as its host has said
         self._ended = False
 
@@ -38,7 +38,7 @@ class Source:
 
     @property
     def has_lines(self) -> bool:
-        return self._place < len(self._chunk.lines)
+        return self._index < len(self._chunk.lines)
 
     async def fill(self) -> bool:
         """Receives the next chunk if no line is buffered. Returns False at the end of the log."""
@@ -57,39 +57,40 @@ class Source:
         if chunk is None:
             return False
         self._chunk = chunk
-        self._place = 0
+        self._index = 0
         if chunk.scanned_unix_ns:
             self._reached = self._sign * chunk.scanned_unix_ns
         return True
 
     def take(self, until: float) -> host.LogChunk:
         """Removes and returns the lines up to the key `until`, at least one."""
-        start = self._place
+        start = self._index
         chunk = self._chunk
         while self.has_lines:
             end, key = self._next_group()
-            if key > until and self._place > start:
+            if key > until and self._index > start:
                 break
-            self._place = end
-        taken = host.LogChunk(lines=chunk.lines[start : self._place])
+            self._index = end
+        result = host.LogChunk(lines=chunk.lines[start : self._index])
         for name in ("task_id", "task_name", "app", "node", "searched", "incomplete", "task_ended"):
-            setattr(taken, name, getattr(chunk, name))
-        return taken
+            setattr(result, name, getattr(chunk, name))
+        return result
 
     def _next_group(self) -> tuple[int, float]:
         """Returns the end and key of the next group. In newest-first order, a match stays with its context. Notices
         have no time and count as newest, so a reader that stops after the first matches has seen them."""
         lines = self._chunk.lines
-        end = self._place + 1
-        unix_ns = lines[self._place].unix_ns
-        if self._sign < 0 and lines[self._place].begins_group:
+        end = self._index + 1
+        unix_ns = lines[self._index].unix_ns
+        if self._sign < 0 and lines[self._index].begins_group:
             while end < len(lines) and not lines[end].begins_group:
                 end += 1
-            unix_ns = max((line.unix_ns for line in lines[self._place : end] if not line.context), default=unix_ns)
+            unix_ns = max((line.unix_ns for line in lines[self._index : end] if not line.context), default=unix_ns)
         return end, self._sign * (unix_ns or math.inf)
 
 
 async def merge(sources: Sequence[Source], send: Callable[[host.LogChunk], Awaitable[None]]) -> None:
+    """Sends the lines of all sources in the order of their keys."""
     heap: list[tuple[float, int]] = []
 
     async def fill(index: int) -> None:

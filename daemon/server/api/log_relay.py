@@ -32,7 +32,7 @@ from raft.store import Store
 logger = logging.getLogger(__name__)
 
 TASKS_MAX = 200
-STREAMS_PER_TASK = 0.5  # of a limited caller's quota
+STREAMS_PER_TASK = 0.5  # what one task's log counts against a rate-limited caller's stream quota
 FOLLOW_POLL_S = 1.0
 OUTAGE_NOTICE_S = 5.0  # shorter outages, such as a daemon restart, are not reported
 ANSWER_S_MAX = 10.0
@@ -55,7 +55,7 @@ class LogRelay:
         self._positions: dict[str, LogPlace] = {}  # by task: where following resumes after the merge
         self._search: log_search.Search | None = None
         self._scanned_ns: dict[str, int] = {}  # by task
-        self._gone: list[objects.Task] = []  # ended tasks whose logs are gone
+        self._missing_logs: list[objects.Task] = []  # ended tasks whose logs are gone
         self._unlogged: set[str] = set()  # ids of tasks whose logging has the driver none
 
     async def run(self) -> None:
@@ -64,19 +64,19 @@ class LogRelay:
         if len(names) > TASKS_MAX:
             raise Refused(f"logs are read of at most {TASKS_MAX} apps, services or tasks at once")
         targets = [_target(self._store, name) for name in names]
-        found = self._find(targets)
-        tasks = found[-TASKS_MAX:]
+        matches = self._find_tasks(targets)
+        tasks = matches[-TASKS_MAX:]
         if log_search.is_asked(self._request.search):
             self._search = await _compile_search(self._request)
-            if len(found) > TASKS_MAX:
-                message = f"only the newest {TASKS_MAX} of {len(found)} tasks are searched; name fewer services"
-                await self._send(self._notice(found[0], message, incomplete=True))
+            if len(matches) > TASKS_MAX:
+                message = f"only the newest {TASKS_MAX} of {len(matches)} tasks are searched; name fewer services"
+                await self._send(self._notice(matches[0], message, incomplete=True))
         if self._request.follow:
             await self._follow(targets, tasks)
         else:
             await self._merge(tasks)
 
-    def _find(self, targets: Sequence[_Target]) -> list[objects.Task]:
+    def _find_tasks(self, targets: Sequence[_Target]) -> list[objects.Task]:
         """Returns the tasks. Reads their specs now, since a task and its revision may be deleted while it streams."""
         tasks = _tasks_of(self._store, targets)
         none = objects.Logging.DRIVER_NONE
@@ -88,13 +88,13 @@ class LogRelay:
         tail_lines = self._request.tail_lines
         revision = self._store.revision
         if len(tasks) > 1:
-            over = {task.meta.id for task in tasks if ended(task)}
+            ended_ids = {task.meta.id for task in tasks if ended(task)}
             await self._merge(tasks)
-            following |= over
+            following |= ended_ids
 
         async def follow(task: objects.Task, task_status: trio.TaskStatus[None]) -> None:
             task_status.started()
-            await self._log(task, tail_lines, self._forward, follow=True)
+            await self._relay_log(task, tail_lines, self._forward, follow=True)
 
         async with trio.open_nursery() as nursery:
             while True:
@@ -111,7 +111,8 @@ class LogRelay:
                 if not any(target.exists(self._store) for target in targets):
                     return
                 # Tasks that replace the first ones are followed too, each from its first line.
-                revision, tasks = self._store.revision, self._find(targets)
+                revision = self._store.revision
+                tasks = self._find_tasks(targets)
                 following &= {task.meta.id for task in tasks}
                 tasks = tasks[-TASKS_MAX:]
                 tail_lines = -1
@@ -123,21 +124,25 @@ class LogRelay:
 
     async def _merge(self, tasks: list[objects.Task]) -> None:
         """Sends the existing lines of all tasks in time order."""
-        going_on = self._request.follow
+        will_follow = self._request.follow
         sources: list[Source] = []
         async with trio.open_nursery() as nursery:
             for task in tasks:
                 send, receive = trio.open_memory_channel[host.LogChunk](0)
                 nursery.start_soon(self._feed, task, send)
-                answer_s_max = FIRST_ANSWER_S_MAX if going_on else ANSWER_S_MAX
+                answer_s_max = FIRST_ANSWER_S_MAX if will_follow else ANSWER_S_MAX
                 message = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
-                silent = None if going_on else self._notice(task, f"the log ends here: {message}", incomplete=True)
+                silent = None if will_follow else self._notice(task, f"the log ends here: {message}", incomplete=True)
                 sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
             await merge(sources, self._send_merged)
             nursery.cancel_scope.cancel()
-        if self._gone:
-            logs = "the log of a task that has ended is" if len(self._gone) == 1 else "the logs of ended tasks are"
-            await self._send(self._notice(self._gone[-1], f"{logs} gone: removed to free space, or with the host"))
+        if self._missing_logs:
+            logs = (
+                "the log of a task that has ended is" if len(self._missing_logs) == 1 else "the logs of ended tasks are"
+            )
+            await self._send(
+                self._notice(self._missing_logs[-1], f"{logs} gone: removed to free space, or with the host")
+            )
 
     async def _send_merged(self, chunk: host.LogChunk) -> None:
         if self._request.follow:
@@ -145,21 +150,21 @@ class LogRelay:
         await self._send(chunk)
 
     def _record_position(self, chunk: host.LogChunk) -> None:
-        place = self._positions.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
+        position = self._positions.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
         for line in chunk.lines:
             if line.unix_ns:
-                place.is_new(line)
+                position.is_new(line)
 
     async def _feed(self, task: objects.Task, channel: trio.MemorySendChannel[host.LogChunk]) -> None:
-        with suppress(trio.BrokenResourceError):  # its host answers after it was given up
+        with suppress(trio.BrokenResourceError):  # the host answered after the merge had given up on it
             async with channel:
-                await self._log(task, self._request.tail_lines, channel.send, follow=False)
+                await self._relay_log(task, self._request.tail_lines, channel.send, follow=False)
 
-    async def _log(self, task: objects.Task, tail_lines: int, forward_to: SendChunk, *, follow: bool) -> None:
+    async def _relay_log(self, task: objects.Task, tail_lines: int, forward_to: SendChunk, *, follow: bool) -> None:
         """Relays one task's log until it ends. When following, reconnects after restarts of its host's daemon."""
         request = self._request
-        place = self._positions.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
-        ask = host.ReadLogRequest(
+        position = self._positions.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
+        host_request = host.ReadLogRequest(
             task_id=task.meta.id,
             follow=follow,
             tail_lines=tail_lines,
@@ -169,25 +174,25 @@ class LogRelay:
             share=self._meter.share,
         )
         if self._search is not None:
-            ask.search.CopyFrom(request.search)
+            host_request.search.CopyFrom(request.search)
         lost_s = 0.0
         is_reported = False
-        self._resume(ask, place)
+        self._resume(host_request, position)
         while True:
-            refused, heard = await self._read(task, ask, place, forward_to)
+            refused, host_answered = await self._read(task, host_request, position, forward_to)
             if refused is None:
                 return
             logger.info("log of task %s: %s", task.meta.name, refused.message)
-            known = self._store.get(objects.Task, task.meta.id)
+            stored_task = self._store.get(objects.Task, task.meta.id)
             if not follow and self._is_gone(task, refused):
-                self._gone.append(task)
+                self._missing_logs.append(task)
                 return
             if request.follow and not follow and not ended(task):
                 return  # the error is reported later, when the log is followed
-            if not follow or refused.kind is not Kind.UNAVAILABLE or known is None or ended(known):
+            if not follow or refused.kind is not Kind.UNAVAILABLE or stored_task is None or ended(stored_task):
                 await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
-            if heard:
+            if host_answered:
                 lost_s = 0.0
                 is_reported = False
             elif lost_s >= OUTAGE_NOTICE_S and not is_reported:
@@ -195,16 +200,17 @@ class LogRelay:
                 is_reported = True
             await trio.sleep(FOLLOW_POLL_S)
             lost_s += FOLLOW_POLL_S
-            self._resume(ask, place)
+            self._resume(host_request, position)
 
-    def _resume(self, ask: host.ReadLogRequest, place: LogPlace) -> None:
-        """Updates the request to resume after `place`, if anything was read or searched before."""
-        read_unix_ms = place.begin_again()
-        if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(ask.task_id)):
+    def _resume(self, host_request: host.ReadLogRequest, position: LogPlace) -> None:
+        """Updates the request to resume after `position`, if anything was read or searched before."""
+        read_unix_ms = position.begin_again()
+        if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(host_request.task_id)):
             # Lines of that millisecond may be before the tail.
             read_unix_ms = scanned_ns // 1_000_000 + (self._request.tail_lines >= 0)
         if read_unix_ms is not None:
-            ask.tail_lines, ask.since_unix_ms = -1, max(read_unix_ms, self._request.since_unix_ms)
+            host_request.tail_lines = -1
+            host_request.since_unix_ms = max(read_unix_ms, self._request.since_unix_ms)
 
     def _notice(self, task: objects.Task, message: str, *, incomplete: bool = False) -> host.LogChunk:
         """Returns a notice for the operator, as a log line without a time."""
@@ -220,44 +226,47 @@ class LogRelay:
         return refused.kind is Kind.NOT_FOUND or self._store.get(objects.Node, task.node_id) is None
 
     async def _read(
-        self, task: objects.Task, ask: host.ReadLogRequest, place: LogPlace, forward_to: SendChunk
+        self, task: objects.Task, host_request: host.ReadLogRequest, position: LogPlace, forward_to: SendChunk
     ) -> tuple[Refused | None, bool]:
         """Relays one ReadLog call. Returns the error that cut it short, if any, and whether the host answered."""
-        heard = False
-        held = ExitStack()
+        host_answered = False
+        cleanup = ExitStack()
         try:
             if task.meta.id in self._unlogged:
                 message = "nothing is kept of what it writes: its service's logging has the driver none"
                 raise Refused(message, Kind.NOT_FOUND)
             node = self._context.node(task.node_id)
-            held.enter_context(self._meter.holding(STREAMS_PER_TASK))
+            cleanup.enter_context(self._meter.holding(STREAMS_PER_TASK))
             await self._meter.pay()
-            calling: Any = self._context.host(node).ReadLog(ask)
-            held.callback(calling.cancel)
-            while (chunk := await call(calling.read())) is not grpc.aio.EOF:
-                heard = True
+            rpc: Any = self._context.host(node).ReadLog(host_request)
+            cleanup.callback(rpc.cancel)
+            while (chunk := await call(rpc.read())) is not grpc.aio.EOF:
+                host_answered = True
                 lines = await self._filter_lines(chunk, node)
-                if not ask.search.newest_first:
-                    lines = [line for line in lines if place.is_new(line)]
+                if not host_request.search.newest_first:
+                    lines = [line for line in lines if position.is_new(line)]
                 if chunk.scanned_unix_ns:
                     self._scanned_ns[task.meta.id] = chunk.scanned_unix_ns
                 if lines or self._search is not None:
-                    named = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
-                    named.app = task.app
-                    named.node = node.meta.name
-                    named.searched = self._search is not None
-                    named.scanned_unix_ns, named.task_ended = chunk.scanned_unix_ns, ended(task)
-                    await forward_to(named)
+                    output = host.LogChunk(task_id=task.meta.id, task_name=task.meta.name, lines=lines)
+                    output.app = task.app
+                    output.node = node.meta.name
+                    output.searched = self._search is not None
+                    output.scanned_unix_ns = chunk.scanned_unix_ns
+                    output.task_ended = ended(task)
+                    await forward_to(output)
         except Refused as refused:
-            return refused, heard
+            return refused, host_answered
         except grpc.aio.AioRpcError as error:
             answer = refusal(error, "the call failed")
-            return self._lost_host_refusal(task, answer.message) if answer.kind is Kind.UNAVAILABLE else answer, heard
+            return self._lost_host_refusal(
+                task, answer.message
+            ) if answer.kind is Kind.UNAVAILABLE else answer, host_answered
         except ConnectionAbortedError as error:
-            return self._lost_host_refusal(task, str(error)), heard
+            return self._lost_host_refusal(task, str(error)), host_answered
         finally:
-            held.close()
-        return None, heard
+            cleanup.close()
+        return None, host_answered
 
     def _lost_host_refusal(self, task: objects.Task, reason: str) -> Refused:
         name = self._context.node_name(task.node_id)
@@ -286,7 +295,7 @@ class _Target:
 
     apps: Collection[tuple[str, str]]  # tenant and name
     services: Collection[str] = ()  # by name; empty: all
-    has: Callable[[objects.Task], bool] | None = None  # where it names tasks
+    has: Callable[[objects.Task], bool] | None = None  # a filter, if the name is that of single tasks
 
     def tasks(self, store: Store) -> list[objects.Task]:
         tasks = (task for app in self.apps for task in store.table(objects.Task).by("app", app))
@@ -326,5 +335,5 @@ def _target(store: Store, name: str) -> _Target:
 
 def _tasks_of(store: Store, targets: Sequence[_Target]) -> list[objects.Task]:
     """Returns the targets' distinct tasks that were assigned to a host, oldest first."""
-    found = {task.meta.id: task for target in targets for task in target.tasks(store) if task.node_id}
-    return sorted(found.values(), key=lambda task: (task.meta.created_unix_ms, task.slot, task.meta.id))
+    tasks_by_id = {task.meta.id: task for target in targets for task in target.tasks(store) if task.node_id}
+    return sorted(tasks_by_id.values(), key=lambda task: (task.meta.created_unix_ms, task.slot, task.meta.id))

@@ -20,41 +20,41 @@ async def serve_search(searches: Searches, log: LogLines, request: host.ReadLogR
     """Streams the matches and the search's progress, so that matches of other tasks need not wait for its end."""
     lock = trio.Lock()
 
-    async def answer(lines: list[host.LogLine], scanned_unix_ns: int = 0) -> None:
+    async def send_lines(lines: list[host.LogLine], scanned_unix_ns: int = 0) -> None:
         async with lock:
             await send(
                 host.LogChunk(task_id=request.task_id, lines=lines, searched=True, scanned_unix_ns=scanned_unix_ns)
             )
 
-    async def found(step: Step) -> None:
+    async def send_matches(step: Step) -> None:
         lines: list[host.LogLine] = []
         size_bytes = 0
         for group in step.groups:
             lines += group
             size_bytes += sum(len(line.text) for line in group)
             if len(lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX:
-                await answer(lines)
+                await send_lines(lines)
                 lines = []
                 size_bytes = 0
         if lines or step.scanned_unix_ns:
-            await answer(lines, step.scanned_unix_ns)
+            await send_lines(lines, step.scanned_unix_ns)
 
     async def keep_alive() -> None:
-        while not await _wait_for_event(HEARTBEAT_S, over):
-            await answer([])
+        while not await _wait_for_event(HEARTBEAT_S, finished):
+            await send_lines([])
 
-    over = trio.Event()
+    finished = trio.Event()
     refused = None
     async with trio.open_nursery() as nursery:
         if not request.follow:
             nursery.start_soon(keep_alive)
         try:
-            await searches.run(log, request.search, found)
+            await searches.run(log, request.search, send_matches)
         except ValueError as error:
             refused = Refused(str(error))
         except OSError as error:
             refused = Refused(f"the log cannot be read: {error}", Kind.NOT_POSSIBLE)
-        over.set()
+        finished.set()
     if refused is not None:
         raise refused
 

@@ -17,10 +17,9 @@ class Feature:
 
     starts: Sequence[Callable[..., Awaitable[None]]] = ()  # for `nursery.start`: the host's start waits for them
     vital_loops: Sequence[Callable[[], Awaitable[None]]] = ()  # an error in one ends the daemon
-    background_loops: Mapping[str, Callable[[], Awaitable[None]]] = field(
-        default_factory=dict
-    )  # restarted after an error
-    leader_loops: TermLoops = lambda _: ()
+    # By name. These are restarted after an error.
+    background_loops: Mapping[str, Callable[[], Awaitable[None]]] = field(default_factory=dict)
+    leader_loops: TermLoops = lambda _: ()  # run while this host leads
     followers: Sequence[Callable[[], None]] = ()  # called at each change of the host's view
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()

@@ -33,7 +33,7 @@ class LeaderLink:
         agent: Agent,
         peers: Peers,
         datagrams: ProbeSocket,
-        places: VoterDirectory,
+        directory: VoterDirectory,
         voter: VoterContext | None,
         peer_addresses: PeerAddresses,
     ) -> None:
@@ -48,9 +48,9 @@ class LeaderLink:
             node_id,
             peers,
             self._open_transport,
-            self._known,
+            self._known_leader,
             lambda: [
-                *places.voters(),
+                *directory.voters(),
                 *(Leader(node.meta.id, node.address, node.api_port) for node in peer_addresses.relay_reporters()),
             ],
             self._wait_changed,
@@ -70,19 +70,19 @@ class LeaderLink:
 
     def leader(self) -> Leader | None:
         """Returns the leader according to Raft, or else that of the connected session."""
-        return self._known() or (self.connection.leader if self.connection.connected else None)
+        return self._known_leader() or (self.connection.leader if self.connection.connected else None)
 
     def other_leader(self) -> Leader | None:
         """Returns the leader unless it is this host, whose session with itself may outlast its majority."""
         leader = self.leader()
         return leader if leader is not None and leader.node_id != self._node_id else None
 
-    def leader_moved(self, place: Leader) -> None:
+    def leader_moved(self, leader: Leader) -> None:
         """Records a new address, but only for the session's leader, or any host could take its place."""
-        if self.connection.leader is not None and self.connection.leader.node_id == place.node_id:
-            self._moved.note(place)
+        if self.connection.leader is not None and self.connection.leader.node_id == leader.node_id:
+            self._moved.note(leader)
 
-    def _known(self) -> Leader | None:
+    def _known_leader(self) -> Leader | None:
         return self._moved.resolve(self._voter.leader() if self._voter is not None else None)
 
     async def _wait_changed(self) -> None:
@@ -92,11 +92,11 @@ class LeaderLink:
             await self._moved.wait_changed()
             nursery.cancel_scope.cancel()
 
-    def _open_transport(self, to: Leader) -> Transport:
-        if self._voter is not None and to.node_id == self._node_id:
+    def _open_transport(self, leader: Leader) -> Transport:
+        if self._voter is not None and leader.node_id == self._node_id:
             return LocalTransport(self._voter.serve_own_session, self._voter.leadership.answer_heartbeat)
-        stub: Any = self._peers.host(to.node_id, to.address, to.api_port)
-        return RemoteTransport(stub.Session(), self._datagrams, self._peers.address_of(to.node_id, to.address))
+        stub: Any = self._peers.host(leader.node_id, leader.address, leader.api_port)
+        return RemoteTransport(stub.Session(), self._datagrams, self._peers.address_of(leader.node_id, leader.address))
 
 
 def _fault(voter: VoterContext, view: HostView) -> str:

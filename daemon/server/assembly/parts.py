@@ -140,8 +140,8 @@ class Parts:
         self.volumes = volumes = machine.volumes()
         node_id = identity.node_id
 
-        room = ImageSpace(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
-        self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, room, node_id)
+        image_space = ImageSpace(config.garbage.high_percent, config.garbage.low_percent, machine.system.statvfs)
+        self.images = images = ImageAgent(runtime.images, runtime.spaces, view, peers, reports, image_space, node_id)
 
         network_agent = NetworkAgent(network, node_id, view, reports, config.network.metadata_service_allowed)
         self.network_agent = network_agent
@@ -197,7 +197,7 @@ class Parts:
         self.promotion = PromotionAgent(view, self.renewal, peers, link.leader, machine.system, reports)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
-        self.voter_parts = self._build_voter_parts(voter, room) if voter is not None else None
+        self.voter_parts = self._build_voter_parts(voter, image_space) if voter is not None else None
 
         self.subject = subject = HostContext(
             identity,
@@ -287,10 +287,10 @@ class Parts:
     async def _image_volumes(self, digest: str) -> Sequence[str]:
         return (await self.runtime.images.config(digest)).volumes
 
-    def _build_voter_parts(self, voter: VoterContext, room: ImageSpace) -> VoterParts:
+    def _build_voter_parts(self, voter: VoterContext, image_space: ImageSpace) -> VoterParts:
         state_folder = self.config.host.state_folder
         statvfs = self.machine.system.statvfs
-        limiter = TransferLimiter(voter.store, room, state_folder / INCOMING)
+        limiter = TransferLimiter(voter.store, image_space, state_folder / INCOMING)
         pulls = ImagePulls(voter, self.runtime.images, limiter, self.images.changed)
         updates = ImageUpdates(voter, pulls)
         return VoterParts(
@@ -328,12 +328,12 @@ class Parts:
         identity = self.identity
         if is_out_of_date(identity, clock.unix_ms()):
             if self.voter is not None and len(self.voter.store.table(Cluster)):  # not if it has lost its state
-                own = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
-                return RenewCertificateReply(certificate_pem=own)
+                certificate_pem = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
+                return RenewCertificateReply(certificate_pem=certificate_pem)
             return await renew_by_join_port(
                 identity, request, self.config.join.port, clock.unix_ms(), self.machine.sockets, self.peers.address_of
             )
-        to = self.link.leader()
-        if to is None:
+        leader = self.link.leader()
+        if leader is None:
             raise ConnectionError("no leader is known")
-        return await call(self.peers.host(to.node_id, to.address, to.api_port).RenewCertificate(request))  # type: ignore[arg-type]
+        return await call(self.peers.host(leader.node_id, leader.address, leader.api_port).RenewCertificate(request))  # type: ignore[arg-type]

@@ -20,8 +20,8 @@ from proto.process.sockets import Sockets
 from raft.member import Member
 
 REMEMBER_INTERVAL_S = 30.0
-REMEMBER_SOON_S = 1.0  # while consensus has no leader here
-REMEMBER_LEARNER_S = 5.0  # the same for a learner, where that is usual
+REMEMBER_SOON_S = 1.0  # the interval while Raft knows no leader here
+REMEMBER_LEARNER_S = 5.0  # the same for a learner, for which that is normal
 ANNOUNCED_S_MAX = 60.0  # by then the address has come with the cluster's state, or was announced again
 
 logger = logging.getLogger(__name__)
@@ -40,10 +40,10 @@ class VoterDirectory:
     def own_address(self) -> str:
         """Returns the address at which other hosts currently reach this one."""
         membership = self._identity.membership
-        own = self._identity.node_id
+        own_id = self._identity.node_id
         # Lazy, since this runs at each heartbeat and `others` is needed only after an address change.
-        viewed = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own)
-        others = chain(viewed, (known.address for known in membership.nodes if known.node_id != own))
+        view_addresses = (item.node.address for _, item in self._view.items_of("node") if item.node.meta.id != own_id)
+        others = chain(view_addresses, (node.address for node in membership.nodes if node.node_id != own_id))
         return current_address(self._sockets, self._config.host.advertise_address, membership.address, others)
 
     def leader_of(self, member: Member) -> Leader | None:
@@ -56,26 +56,26 @@ class VoterDirectory:
             # The store learns a new address of ours from our own report.
             address = self.own_address() if node.meta.id == self._identity.node_id else node.address
             return Leader(node.meta.id, address, node.api_port)
-        for known in self._identity.membership.nodes:
-            if known.node_id == status.leader_id:
-                return Leader(known.node_id, known.address, known.api_port)
+        for saved_node in self._identity.membership.nodes:
+            if saved_node.node_id == status.leader_id:
+                return Leader(saved_node.node_id, saved_node.address, saved_node.api_port)
         return None
 
     def voters(self) -> list[Leader]:
         """Returns the other voters, which may know the leader. Those that have a vote come first."""
-        own = self._identity.node_id
-        found = {
+        own_id = self._identity.node_id
+        voters = {
             node.meta.id: Leader(node.meta.id, node.address, node.api_port)
             for node in sorted(self._view.nodes, key=lambda node: not node.voter)
             if node.role == objects.NODE_ROLE_VOTER
         }
-        for known in self._identity.membership.nodes:
-            found.setdefault(known.node_id, Leader(known.node_id, known.address, known.api_port))
-        for node_id, (place, until_s) in self._announced.items():
-            if node_id in found and trio.current_time() < until_s:
-                found[node_id] = place
-        found.pop(own, None)
-        return list(found.values())
+        for saved_node in self._identity.membership.nodes:
+            voters.setdefault(saved_node.node_id, Leader(saved_node.node_id, saved_node.address, saved_node.api_port))
+        for node_id, (announced, until_s) in self._announced.items():
+            if node_id in voters and trio.current_time() < until_s:
+                voters[node_id] = announced
+        voters.pop(own_id, None)
+        return list(voters.values())
 
     def voter_found(self, voter: Leader) -> None:
         """Records the address that a voter has announced."""
@@ -83,22 +83,22 @@ class VoterDirectory:
 
     async def remember_voters(self, member: Member | None) -> None:
         """Keeps the voters' addresses on disk for the next start, until cancelled."""
-        remembered: list[KnownNode] = []
+        saved_nodes: list[KnownNode] = []
         adopted: set[str] = set()
         while True:
             nodes = [known_node(node) for node in self._view.nodes if node.role == objects.NODE_ROLE_VOTER]
-            own = self._view.node(self._identity.node_id)
+            local_node = self._view.node(self._identity.node_id)
             if member is not None:
                 adopt_session_peers(member, self._view, adopted)
-            if nodes and nodes != remembered:
+            if nodes and nodes != saved_nodes:
                 try:
-                    name = own.meta.name if own is not None else None
+                    name = local_node.meta.name if local_node is not None else None
                     await trio.to_thread.run_sync(self._identity.remember, nodes, name)
-                    remembered = nodes
+                    saved_nodes = nodes
                 except OSError as error:
                     logger.warning("the places of the other hosts cannot be saved: %s", error)
             status = member.status() if member is not None else None
-            if not remembered or (status is not None and not status.quorum and status.role != "learner"):
+            if not saved_nodes or (status is not None and not status.quorum and status.role != "learner"):
                 await ticker.sleep(REMEMBER_SOON_S)
             else:
                 await ticker.sleep(REMEMBER_INTERVAL_S if status is None or status.quorum else REMEMBER_LEARNER_S)

@@ -93,7 +93,7 @@ class Membership(Protocol):
 
 logger = logging.getLogger(__name__)
 
-_MEMBER_PHASES = ("starting", "member")  # phases
+_MEMBER_PHASES = ("starting", "member")
 START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
 
 RECONNECT_S_MAX = 20.0
@@ -107,35 +107,39 @@ class LocalApi:
         self._machine = machine
         self._config = config
         self._membership = membership
-        self._changing = trio.Lock()
+        self._membership_lock = trio.Lock()
         self._started_s = clock.monotonic_s()
-        self._lost = membership.lost_identity
-        self.repairs = Repairs(lambda: membership.parts, membership.reenter, self._changing)
-        self.role_change = RoleChange(lambda: membership.parts, membership.reenter, self._changing, membership.life)
+        self._lost_identity = membership.lost_identity
+        self.repairs = Repairs(lambda: membership.parts, membership.reenter, self._membership_lock)
+        self.role_change = RoleChange(
+            lambda: membership.parts, membership.reenter, self._membership_lock, membership.life
+        )
         self._disaster = LocalDisaster(config, membership, machine)
         self._auto_join = AutoJoin(config, machine.discovery(), machine.sockets)
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
-        async with self._changing:
+        async with self._membership_lock:
             await self._require_settled("initialise")
             self._require_new("initialise")
-            if self._lost.damage:
-                problem = await trio.to_thread.run_sync(self._lost.problem)
+            if self._lost_identity.damage:
+                problem = await trio.to_thread.run_sync(self._lost_identity.problem)
                 raise Refused(f"cannot initialise: {problem}", Kind.NOT_POSSIBLE)
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
             description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
             self._add_labels(request.labels)
-            new = initialise(self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets)
-            await trio.to_thread.run_sync(self._lost.set_state_aside)
+            bootstrap = initialise(
+                self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets
+            )
+            await trio.to_thread.run_sync(self._lost_identity.set_state_aside)
             # A try that failed half-way may have left a log that belongs to no cluster.
             await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
-            new.identity.write_keys()
-            await self._membership.enter(new.identity, new.transaction)
-            return new.reply
+            bootstrap.identity.write_keys()
+            await self._membership.enter(bootstrap.identity, bootstrap.transaction)
+            return bootstrap.reply
 
     async def join(self, request: control.JoinClusterRequest, caller: Caller) -> control.JoinClusterReply:
-        async with self._changing:
+        async with self._membership_lock:
             await self._require_settled("join")
             if await self._may_join_again(request):
                 name = self._require_member("join").identity.membership.node_name
@@ -146,12 +150,12 @@ class LocalApi:
 
     async def _join_as_new(self, request: control.JoinClusterRequest) -> control.JoinClusterReply:
         await self._require_free_ports("join")
-        await trio.to_thread.run_sync(self._lost.prepare_replacement)
+        await trio.to_thread.run_sync(self._lost_identity.prepare_replacement)
         if self._config.join.addresses:
             await trio.to_thread.run_sync(self._membership.earlier.claim_key)
-        if await trio.to_thread.run_sync(self._lost.is_lost):
-            request.node_name = request.node_name or await trio.to_thread.run_sync(self._lost.name)
-        identity, warnings = await self._join(request, self._lost.set_state_aside)
+        if await trio.to_thread.run_sync(self._lost_identity.is_lost):
+            request.node_name = request.node_name or await trio.to_thread.run_sync(self._lost_identity.name)
+        identity, warnings = await self._join(request, self._lost_identity.set_state_aside)
         return _join_reply((await self._membership.enter(identity, None)).identity, warnings)
 
     async def keep_joining(self) -> None:
@@ -160,17 +164,17 @@ class LocalApi:
 
     async def _wait_not_member(self) -> str:
         while True:
-            async with self._changing:  # do not mistake a running command's files for an earlier state
+            async with self._membership_lock:  # do not mistake a running command's files for an earlier state
                 if self._membership.phase not in _MEMBER_PHASES:
                     return await trio.to_thread.run_sync(self._obstacle)
             await self._membership.wait_left()
             await trio.sleep(POLL_INTERVAL_S)
 
     def _obstacle(self) -> str:
-        return self._membership.copy_problem or self._lost.damage or self._membership.earlier.obstacle()
+        return self._membership.copy_problem or self._lost_identity.damage or self._membership.earlier.obstacle()
 
     async def _join_automatically(self, request: control.JoinClusterRequest) -> None:
-        async with self._changing:
+        async with self._membership_lock:
             obstacle = await trio.to_thread.run_sync(self._obstacle)
             if obstacle or self._membership.phase in _MEMBER_PHASES:
                 return  # an operator was quicker
@@ -198,14 +202,14 @@ class LocalApi:
             return False
         if parts.voter is not None and parts.voter.member.status().quorum:
             return False
-        own = fingerprints(parts.identity.ca_pem)
+        ca_fingerprints = fingerprints(parts.identity.ca_pem)
         cluster = parts.view.cluster
-        if tokens.parse(request.token).ca_sha256 in (*own, *(all_fingerprints(cluster) if cluster else ())):
+        if tokens.parse(request.token).ca_sha256 in (*ca_fingerprints, *(all_fingerprints(cluster) if cluster else ())):
             return True
         try:  # the token may be from after a rotation that this host has missed
             port = self._config.join.port
             sockets = self._machine.sockets
-            return own[-1] in await fetch_ca_fingerprints(
+            return ca_fingerprints[-1] in await fetch_ca_fingerprints(
                 request.address, port, request.token, clock.unix_ms(), sockets
             )
         except Refused:
@@ -218,7 +222,7 @@ class LocalApi:
         await trio.to_thread.run_sync(set_aside, self._config.host.state_folder / "raft")
 
     async def restore(self, receive: Receive, caller: Caller) -> control.RestoreReply:
-        async with self._changing:
+        async with self._membership_lock:
             await self._require_settled("restore")
             parts = self._membership.parts
             if parts is not None and not lacks_state(parts):
@@ -226,7 +230,7 @@ class LocalApi:
             return await self._disaster.restore(receive)
 
     async def recover(self, request: control.RecoverRequest, caller: Caller) -> control.RecoverReply:
-        async with self._changing:
+        async with self._membership_lock:
             await self._require_settled("recover")
             return await self._disaster.recover(request)
 
@@ -243,42 +247,45 @@ class LocalApi:
         await self._require_settled("reconnect")
         parts = self._require_member("reconnect")
         try:
-            given = {split_host_port(text, self._config.api.port): text for text in request.addresses}
-        except ValueError as wrong:
-            raise Refused(str(wrong)) from None
-        answered = await parts.address_search.try_addresses(list(given))
+            addresses = {split_host_port(text, self._config.api.port): text for text in request.addresses}
+        except ValueError as problem:
+            raise Refused(str(problem)) from None
+        answered = await parts.address_search.try_addresses(list(addresses))
         by_join_port = await parts.roster_client.try_addresses(
-            [address[0] for address in given], self._config.join.port
+            [address[0] for address in addresses], self._config.join.port
         )
-        answered += [
-            address for address in given if address[0] in by_join_port
-        ]  # between sites, the API's port may be closed
+        # Between sites, the API port may be closed.
+        answered += [address for address in addresses if address[0] in by_join_port]
         with trio.move_on_after(RECONNECT_S_MAX if answered else 0):
             while not parts.link.connection.connected:  # noqa: ASYNC110 the connection has no event for it
                 await trio.sleep(RECONNECT_POLL_S)
         reply = control.ReconnectReply(connected=parts.link.connection.connected)
-        for address, text in given.items():
+        for address, text in addresses.items():
             (reply.answered if address in answered else reply.silent).append(text)
         return reply
 
     async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
-        if parts is not None and (own := parts.voter_parts) is not None:
-            return await ClusterCheck(own.context, parts.doctor, own.health.findings).ask(request.hosts_max)
+        if parts is not None and (voter_parts := parts.voter_parts) is not None:
+            return await ClusterCheck(voter_parts.context, parts.doctor, voter_parts.health.findings).ask(
+                request.hosts_max
+            )
         if parts is not None:
             return single_host_reply(await parts.doctor.examine(), parts.identity.membership.node_name, member=True)
-        examined = await HostCheck(self._machine.system, None, list).examine()
+        report = await HostCheck(self._machine.system, None, list).examine()
         name = self._machine.system.hostname()
-        if await trio.to_thread.run_sync(self._lost.is_lost):
-            lost = error("identity", self._lost.cause(), await trio.to_thread.run_sync(self._lost.advice))
-            return single_host_reply(examined, name, member=False, why=lost)
-        return single_host_reply(examined, name, member=False)
+        if await trio.to_thread.run_sync(self._lost_identity.is_lost):
+            finding = error(
+                "identity", self._lost_identity.cause(), await trio.to_thread.run_sync(self._lost_identity.advice)
+            )
+            return single_host_reply(report, name, member=False, why=finding)
+        return single_host_reply(report, name, member=False)
 
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
-        async with self._changing:
+        async with self._membership_lock:
             if self._membership.copy_problem:
                 await trio.to_thread.run_sync(damaged.set_aside, self._config.host.state_folder / "raft")
-                await trio.to_thread.run_sync(self._lost.give_up)
+                await trio.to_thread.run_sync(self._lost_identity.give_up)
                 self._membership.copy_problem = ""
                 return leaving.LeaveReply(message=WAS_A_COPY)
             await self._require_settled("leave")
@@ -290,11 +297,11 @@ class LocalApi:
             return leaving.LeaveReply(message=message)
 
     async def _leave_without_identity(self, request: leaving.LeaveRequest) -> leaving.LeaveReply:
-        if not (problem := await trio.to_thread.run_sync(self._lost.problem)):
+        if not (problem := await trio.to_thread.run_sync(self._lost_identity.problem)):
             raise Refused("this host belongs to no cluster", Kind.NOT_POSSIBLE)
         if not request.force:
             raise Refused(problem, Kind.NOT_POSSIBLE)
-        await trio.to_thread.run_sync(self._lost.give_up)
+        await trio.to_thread.run_sync(self._lost_identity.give_up)
         return leaving.LeaveReply(
             message="The cluster was not told. Containers run on until this host is in a cluster again; volumes stay."
         )
@@ -302,25 +309,25 @@ class LocalApi:
     async def check_host(self, _request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None:
-            examined = await parts.doctor.examine()
+            report = await parts.doctor.examine()
             name = parts.identity.membership.node_name
         else:
-            examined = await HostCheck(self._machine.system, None, list).examine()
+            report = await HostCheck(self._machine.system, None, list).examine()
             name = self._machine.system.hostname()
-        reply = doctor.DoctorReply(checks=examined.checks, hosts_asked=[name], hosts_answered=[name])
-        for finding in examined.findings:
+        reply = doctor.DoctorReply(checks=report.checks, hosts_asked=[name], hosts_answered=[name])
+        for finding in report.findings:
             reply.findings.add(where=name).MergeFrom(finding)
         return reply
 
-    async def _require_free_ports(self, what: str) -> None:
+    async def _require_free_ports(self, action: str) -> None:
         try:
             taken = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
         except KernelError:  # the listeners cannot be listed; a conflict then shows when the ports are bound
             return
         if taken:
             raise Refused(
-                f"cannot {what}: other programs have ports that fairwayd needs: {', '.join(taken)}; stop them, or give "
-                "fairwayd others in [api], [raft] and [join] of its settings",
+                f"cannot {action}: other programs have ports that fairwayd needs: {', '.join(taken)}; stop them, "
+                "or give fairwayd others in [api], [raft] and [join] of its settings",
                 Kind.CONFLICT,
             )
 
@@ -336,38 +343,38 @@ class LocalApi:
                 Kind.CONFLICT,
             )
 
-    async def _require_settled(self, what: str) -> None:
+    async def _require_settled(self, action: str) -> None:
         """Waits for a start or removal in progress. Raises Refused if it lasts, or the identity is another host's.
 
         A starting member looks like a new host, but treating it as one would delete the state that is being read. A
         removed host is not new either until it has cleaned up.
         """
         if problem := self._membership.copy_problem:
-            raise Refused(f"cannot {what} on this host: {problem}", Kind.NOT_POSSIBLE)
+            raise Refused(f"cannot {action} on this host: {problem}", Kind.NOT_POSSIBLE)
         with trio.move_on_after(START_S_MAX):
             await self._membership.wait_started()
             if self._membership.leaving:
                 await self._membership.wait_left()
         if self._membership.leaving:
             raise Refused(
-                f"cannot {what}: this host was removed from its cluster and is still stopping its tasks; "
+                f"cannot {action}: this host was removed from its cluster and is still stopping its tasks; "
                 "nothing was changed: try again in a moment",
                 Kind.NOT_POSSIBLE,
             )
         if self._membership.phase == "starting":
             raise Refused(
-                f"cannot {what}: this host belongs to a cluster, and its fairwayd has not yet started its part in it; "
-                "nothing was changed: try again in a moment, and see the daemon's log if this stays so",
+                f"cannot {action}: this host belongs to a cluster, and its fairwayd has not yet started its part "
+                "in it; nothing was changed: try again in a moment, and see the daemon's log if this stays so",
                 Kind.NOT_POSSIBLE,
             )
 
-    def _require_new(self, what: str) -> None:
+    def _require_new(self, action: str) -> None:
         parts = self._membership.parts
         if parts is not None and (problem := _consensus_problem(parts)) and lacks_state(parts):
-            raise Refused(f"cannot {what}: this host belongs to a cluster, and {problem}", Kind.NOT_POSSIBLE)
+            raise Refused(f"cannot {action}: this host belongs to a cluster, and {problem}", Kind.NOT_POSSIBLE)
         if parts is not None:
             raise Refused(
-                f"cannot {what}: this host belongs to cluster {parts.identity.membership.cluster_name!r} as "
+                f"cannot {action}: this host belongs to cluster {parts.identity.membership.cluster_name!r} as "
                 f"{parts.identity.membership.node_name!r}; remove it there first with `fairway host rm`",
                 Kind.NOT_POSSIBLE,
             )
@@ -392,14 +399,14 @@ class LocalApi:
         reply.node = parts.identity.membership.node_name
         return reply
 
-    def _require_member(self, what: str, nodes: Collection[str] = ()) -> Parts:
+    def _require_member(self, action: str, nodes: Collection[str] = ()) -> Parts:
         """Returns this member's components. Raises Refused without a cluster, or if `nodes` names another host."""
         parts = self._membership.parts
         if parts is None:
-            raise Refused(f"cannot {what}: this host belongs to no cluster", Kind.NOT_POSSIBLE)
-        own = {parts.identity.node_id, parts.identity.membership.node_name}
-        if others := sorted(set(nodes) - own):
-            raise Refused(f"cannot {what} on {', '.join(others)}: only this host can be asked now", Kind.UNAVAILABLE)
+            raise Refused(f"cannot {action}: this host belongs to no cluster", Kind.NOT_POSSIBLE)
+        own_names = {parts.identity.node_id, parts.identity.membership.node_name}
+        if others := sorted(set(nodes) - own_names):
+            raise Refused(f"cannot {action} on {', '.join(others)}: only this host can be asked now", Kind.UNAVAILABLE)
         return parts
 
     async def status(self, request: control.LocalStatusRequest, caller: Caller) -> control.LocalStatusReply:
@@ -416,15 +423,16 @@ class LocalApi:
             if request.with_outage and not (reply.quorum or reply.is_copy):
                 reply.outage.CopyFrom(await describe_outage(parts))
         elif reply.phase not in _MEMBER_PHASES and (self._config.join.addresses or self._membership.copy_problem):
-            reply.auto_join, reply.is_copy = True, bool(self._membership.copy_problem)
+            reply.auto_join = True
+            reply.is_copy = bool(self._membership.copy_problem)
             reply.message = (
                 f"This host has not joined a cluster: {self._membership.copy_problem or self._auto_join.problem}"
             )
         outside = parts is None and reply.phase not in _MEMBER_PHASES and not self._membership.copy_problem
-        if outside and (lost := await trio.to_thread.run_sync(self._lost.problem)):
+        if outside and (problem := await trio.to_thread.run_sync(self._lost_identity.problem)):
             reply.identity_lost = True
-            waits = "" if self._lost.damage else reply.message
-            reply.message = f"This host cannot enter its cluster: {lost}. {waits}".rstrip()
+            join_message = "" if self._lost_identity.damage else reply.message
+            reply.message = f"This host cannot enter its cluster: {problem}. {join_message}".rstrip()
         return reply
 
 
@@ -493,14 +501,14 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
         reply.message = _consensus_problem(parts)
     elif parts.link.connection.leader is not None and parts.link.connection.connected:
         reply.leader_id = parts.link.connection.leader.node_id
-    works = {
+    health = {
         reply.PART_LEADER_SESSION: parts.link.connection.connected,
         reply.PART_CONSENSUS: reply.quorum,
         reply.PART_CONTAINERS: parts.agent.settled() and not parts.runtime.error,
         reply.PART_NETWORK: parts.agent.network_applied(),
         reply.PART_SIDE_LOOPS: not background_loops.failing_loops(),
     }
-    reply.not_working.extend(part for part, well in works.items() if not well)
+    reply.not_working.extend(part for part, is_healthy in health.items() if not is_healthy)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]
     if not (parts.link.connection.connected or parts.link.connection.is_copy) and parts.places.voters():
         problems.insert(2, "if the other hosts have new addresses, run `fairway reconnect ADDRESS...` here")

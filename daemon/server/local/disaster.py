@@ -73,8 +73,8 @@ class LocalDisaster:
                     source = StoredState(self._machine.repository, checked_access(request.source), folder)
                     request.sealing_key = await source.fetch(request, file)
                 file.seek(0)
-                place, warnings = await self._prepare_in_place(request, file)
-                made = await trio.to_thread.run_sync(
+                former_node, warnings = await self._prepare_in_place(request, file)
+                restored = await trio.to_thread.run_sync(
                     prepare_restore,
                     self._config,
                     file,
@@ -85,42 +85,46 @@ class LocalDisaster:
                     self._machine.sockets,
                     source.origin if source is not None else FILE_ORIGIN,
                 )
-                made.reply.plan.lost.extend(warnings)
-                made.reply.plan.next.extend(source.warnings if source is not None else ())
-                if place is not None:
-                    restore_permissions(place, made.store, made.identity.node_id, made.now_unix_ms)
+                restored.reply.plan.lost.extend(warnings)
+                restored.reply.plan.next.extend(source.warnings if source is not None else ())
+                if former_node is not None:
+                    restore_permissions(former_node, restored.store, restored.identity.node_id, restored.now_unix_ms)
                 if request.plan_only:
-                    return control.RestoreReply(plan=made.reply.plan, cluster_name=made.reply.cluster_name)
+                    return control.RestoreReply(plan=restored.reply.plan, cluster_name=restored.reply.cluster_name)
                 in_place = self._membership.parts is not None
                 parts = await self._membership.reenter(
-                    lambda: trio.to_thread.run_sync(self._replace_state, in_place, made.write)
+                    lambda: trio.to_thread.run_sync(self._replace_state, in_place, restored.write)
                 )
                 await _load_files(parts, file)
                 if source is not None:
-                    made.reply.plan.next.extend(await source.load_images(parts.runtime.images, parts.images.changed))
+                    restored.reply.plan.next.extend(
+                        await source.load_images(parts.runtime.images, parts.images.changed)
+                    )
         except (OSError, StorageFailure, MemberFault, IdentityBroken) as error:
             raise Refused(f"not restored: {error}", Kind.NOT_POSSIBLE) from error
-        return made.reply
+        return restored.reply
 
     async def _prepare_in_place(
         self, request: control.RestoreRequest, backup: BinaryIO
     ) -> tuple[FormerNode | None, list[str]]:
-        """Returns this host's place in the backup (None if new) and data-loss warnings. Raises Refused, OSError."""
+        """Returns this host's node in the backup (None if new) and data-loss warnings. Raises Refused, OSError."""
         parts = self._membership.parts
-        lost = self._membership.lost_identity
-        if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost.is_lost)):
+        lost_identity = self._membership.lost_identity
+        if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost_identity.is_lost)):
             raise Refused("cannot restore: a rehearsal needs a host that belongs to no cluster", Kind.NOT_POSSIBLE)
         if parts is not None:
-            silent = await require_no_other_state(parts, "restore")
+            silent_voters = await require_no_other_state(parts, "restore")
             membership = parts.identity.membership
             request.address = request.address or parts.places.own_address()
-            place = await trio.to_thread.run_sync(
+            former_node = await trio.to_thread.run_sync(
                 find_former_node, request, backup, membership.node_name, membership.cluster_id
             )
-            return place, [silent_voters_warning(silent)] if silent else []
-        if await trio.to_thread.run_sync(lost.is_lost):
-            await trio.to_thread.run_sync(lost.prepare_replacement)
-            return await trio.to_thread.run_sync(lambda: find_former_node(request, backup, lost.name(), "")), []
+            return former_node, [silent_voters_warning(silent_voters)] if silent_voters else []
+        if await trio.to_thread.run_sync(lost_identity.is_lost):
+            await trio.to_thread.run_sync(lost_identity.prepare_replacement)
+            return await trio.to_thread.run_sync(
+                lambda: find_former_node(request, backup, lost_identity.name(), "")
+            ), []
         return None, []
 
     def _replace_state(self, in_place: bool, write: Callable[[], None]) -> None:
@@ -140,12 +144,14 @@ class LocalDisaster:
         plan = await plan_recovery(parts.voter, parts.view)
         if request.plan_only:
             return control.RecoverReply(plan=plan)
-        alone = survivor(parts.voter, clock.unix_ms())
+        recovery = survivor(parts.voter, clock.unix_ms())
         try:
-            await self._membership.reenter(lambda: trio.to_thread.run_sync(alone.become_sole_voter, request.last_index))
+            await self._membership.reenter(
+                lambda: trio.to_thread.run_sync(recovery.become_sole_voter, request.last_index)
+            )
         except (OSError, MemberFault) as error:
             raise Refused(f"not recovered: {error}", Kind.NOT_POSSIBLE) from error
-        message = f"This host is the only voter now. The state as it was before is kept in {alone.kept}."
+        message = f"This host is the only voter now. The state as it was before is kept in {recovery.kept}."
         return control.RecoverReply(plan=plan, message=message)
 
 
@@ -176,6 +182,6 @@ async def _receive_backup(receive: Receive, file: BinaryIO) -> control.RestoreRe
 def set_aside(raft_folder: Path) -> None:
     """Renames obsolete Raft state to raft.removed for inspection, replacing any earlier copy."""
     if raft_folder.exists():
-        kept = raft_folder.with_name("raft.removed")
-        shutil.rmtree(kept, ignore_errors=True)
-        durable.rename(raft_folder, kept)
+        old_folder = raft_folder.with_name("raft.removed")
+        shutil.rmtree(old_folder, ignore_errors=True)
+        durable.rename(raft_folder, old_folder)

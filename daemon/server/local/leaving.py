@@ -86,7 +86,7 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
 
 
 async def _is_copy(connection: LeaderConnection) -> bool:
-    """Gives the leader time to take or refuse this host's session."""
+    """Returns whether the leader refuses this host as a clone of another, after giving it time to answer."""
     with trio.move_on_after(SESSION_S_MAX):
         while not (connection.connected or connection.is_copy):  # noqa: ASYNC110 the connection has no event for it
             await trio.sleep(_PAUSE_S)
@@ -136,11 +136,12 @@ async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
 
 
 def _check_empty(store: Store) -> None:
-    apps, volumes = len(store.table(objects.App)), len(store.table(objects.Volume).where(is_listed))
+    apps = len(store.table(objects.App))
+    volumes = len(store.table(objects.Volume).where(is_listed))
     if apps or volumes:
-        held = f"{plural(apps, 'app')} and {plural(volumes, 'volume')}"
+        contents = f"{plural(apps, 'app')} and {plural(volumes, 'volume')}"
         raise Refused(
-            f"this host is the whole cluster, and {held} would end with it; remove them first "
+            f"this host is the whole cluster, and {contents} would end with it; remove them first "
             "(`fairway rm APP --volumes`), or give them up with --force",
             Kind.NOT_POSSIBLE,
         )

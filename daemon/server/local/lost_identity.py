@@ -27,21 +27,22 @@ class LostIdentity:
         self.damage = ""
         self._config = config
         self._machine = machine
-        self._state = config.host.state_folder
+        self._state_folder = config.host.state_folder
         self._copied = False
 
     def load(self) -> Identity | None:
         try:
             identity = load_repaired(self._config.identity_folder)
         except IdentityBroken as error:
-            identity, self.damage = None, str(error)
+            identity = None
+            self.damage = str(error)
         if identity is None and (problem := self.problem()):
             logger.error("this host stays out of its cluster: %s", problem)
         return identity
 
     def is_lost(self) -> bool:
         """Returns whether a host outside any cluster lost its identity. One that left has no saved view."""
-        return bool(self.damage) or (self._state / saved_view.SNAPSHOT_FILE).exists()
+        return bool(self.damage) or (self._state_folder / saved_view.SNAPSHOT_FILE).exists()
 
     def problem(self) -> str:
         """Returns the cause and how to recover, or "" unless `is_lost`."""
@@ -51,15 +52,15 @@ class LostIdentity:
         return self.damage or f"its identity is missing from {self._config.identity_folder}"
 
     def advice(self) -> str:
-        own, others = self._nodes()
+        local_node, others = self._nodes()
         addresses = [other.public_address or other.address for other in others if other.role == NODE_ROLE_VOTER]
-        was_alone = own is not None and own.role == NODE_ROLE_VOTER and not addresses
+        was_alone = local_node is not None and local_node.role == NODE_ROLE_VOTER and not addresses
         return identity_advice(self.name(), min(addresses, default=""), was_alone)
 
     def name(self) -> str:
         """Returns the best guess at this host's former node name."""
-        if (own := self._nodes()[0]) is not None:
-            return own.meta.name
+        if (local_node := self._nodes()[0]) is not None:
+            return local_node.meta.name
         return self._config.host.name or node_name_from_hostname(self._machine.system.hostname())
 
     def prepare_replacement(self) -> None:
@@ -79,10 +80,10 @@ class LostIdentity:
     def set_state_aside(self) -> None:
         """Sets aside the old identity's Raft state and removes its view, before a new one is saved. Raises OSError."""
         if self.is_lost():
-            if kept := damaged.set_aside(self._state / "raft"):
-                logger.warning("the state that this host had under its old identity is kept in %s", kept)
+            if new_path := damaged.set_aside(self._state_folder / "raft"):
+                logger.warning("the state that this host had under its old identity is kept in %s", new_path)
             for name in saved_view.FILES:
-                (self._state / name).unlink(missing_ok=True)
+                (self._state_folder / name).unlink(missing_ok=True)
 
     def give_up(self) -> None:
         """Sets aside the identity and the state, which makes this a new host. Raises OSError."""
@@ -97,7 +98,7 @@ class LostIdentity:
     def _nodes(self) -> tuple[Node | None, list[Node]]:
         """Returns this host's node and the other nodes, from the saved view."""
         view = HostView()
-        view.restore(*saved_view.SavedView(self._state).load())
-        here = [node for node in view.nodes if node.address and self._machine.sockets.is_own_address(node.address)]
-        own = here[0] if len(here) == 1 else None  # sites can have the same private addresses
-        return own, [node for node in view.nodes if node is not own]
+        view.restore(*saved_view.SavedView(self._state_folder).load())
+        matches = [node for node in view.nodes if node.address and self._machine.sockets.is_own_address(node.address)]
+        local_node = matches[0] if len(matches) == 1 else None  # sites can have the same private addresses
+        return local_node, [node for node in view.nodes if node is not local_node]

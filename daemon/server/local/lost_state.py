@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 ASK_S_MAX = 2.0
 POLL_INTERVAL_S = 2.0
-REPAIRS_MAX = 3  # by one process: a disk that keeps damaging the file must not be filled with copies
+REPAIRS_MAX = 3  # per process: a disk that keeps damaging the file must not be filled with copies
 
 
 class Repairs:
@@ -43,7 +43,7 @@ class Repairs:
         self._parts = parts
         self._reenter = reenter
         self._changing = changing
-        self._left = REPAIRS_MAX
+        self._repairs_left = REPAIRS_MAX
 
     async def wait_due(self, parts: Parts) -> None:
         """Returns when this voter is damaged and another one leads a majority."""
@@ -51,7 +51,7 @@ class Repairs:
         async for status in parts.voter.member.role_changes():
             if status.damaged:
                 break
-        if not self._left:
+        if not self._repairs_left:
             logger.error("the state was damaged %d times: replace the disk, then restart fairwayd", REPAIRS_MAX + 1)
             await trio.sleep_forever()
         while not any(map(_leads, (await _ask_voters(parts)).values())):
@@ -61,12 +61,12 @@ class Repairs:
         """Sets the damaged state aside and restarts. This stops `parts`, so it must not run in their nursery."""
 
         async def set_aside() -> None:
-            kept = await trio.to_thread.run_sync(damaged.set_aside, parts.config.host.state_folder / "raft")
-            logger.warning("the damaged state is kept in %s; this host fetches the state from the leader", kept)
+            new_path = await trio.to_thread.run_sync(damaged.set_aside, parts.config.host.state_folder / "raft")
+            logger.warning("the damaged state is kept in %s; this host fetches the state from the leader", new_path)
 
         async with self._changing:
             if self._parts() is parts:  # else an operator was quicker
-                self._left -= 1
+                self._repairs_left -= 1
                 try:
                     await self._reenter(set_aside)
                 except OSError as error:
@@ -77,19 +77,19 @@ def lacks_state(parts: Parts) -> bool:
     return parts.voter is not None and parts.voter.member.status().lacks_state
 
 
-async def require_no_other_state(parts: Parts, what: str) -> list[str]:
+async def require_no_other_state(parts: Parts, action: str) -> list[str]:
     """Raises Refused where another voter has the state. Returns the names of those that do not answer."""
     answers = await _ask_voters(parts)
     if leading := [node_id for node_id, answer in answers.items() if _leads(answer)]:
         raise Refused(
-            f"cannot {what}: {_name(parts, leading[0])} leads the cluster, and this host gets the state from it; see "
+            f"cannot {action}: {_name(parts, leading[0])} leads the cluster, and this host gets the state from it; see "
             "`fairway raft status`",
             Kind.NOT_POSSIBLE,
         )
     if intact := [node_id for node_id, answer in answers.items() if answer.role in UP_ROLES or answer.disk_full]:
         best = _name(parts, max(intact, key=lambda node_id: answers[node_id].applied_revision))
         raise Refused(
-            f"cannot {what}: {best} still has the cluster's state. Start the voters that are down; if most are lost, "
+            f"cannot {action}: {best} still has the cluster's state. Start the voters that are down; if most are lost, "
             f"run `fairway raft recover` on {best}",
             Kind.NOT_POSSIBLE,
         )

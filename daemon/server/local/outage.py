@@ -51,8 +51,8 @@ async def describe_outage(parts: Parts) -> Outage:
 
 
 def _why_waiting(task: Task, view: HostView) -> str:
-    if not (view.complete or is_kept(spec_of(task))) and (why := obstacle(task, view)):
-        return why
+    if not (view.complete or is_kept(spec_of(task))) and (reason := obstacle(task, view)):
+        return reason
     if ended(task):
         return f"only a leader can start it again; {end_reason(task)}"
     if view.complete or task.status.state == TASK_STATE_RUNNING:

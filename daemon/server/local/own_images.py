@@ -15,23 +15,23 @@ from runtime.runtime import Runtime
 
 
 async def own_images(
-    runtime: Runtime, known: Iterable[objects.Image], node_id: str, *, with_project_files: bool
+    runtime: Runtime, cluster_images: Iterable[objects.Image], node_id: str, *, with_project_files: bool
 ) -> control.ListImagesReply:
     """Returns this host's images. Raises Refused if containerd does not answer.
 
-    `known` has the cluster's images from the view. It names tenants' images, which containerd has only by digest.
+    `cluster_images` comes from the view. It names tenants' images, which containerd has only by digest.
     """
     try:
-        held = await runtime.images.list()
+        local_images = await runtime.images.list()
     except RuntimeFailure as error:
         raise as_refusal(error) from error
-    of_tenants: dict[str, list[objects.Image]] = {}
-    for known_image in known:
-        if known_image.meta.tenant:
-            of_tenants.setdefault(known_image.manifest_digest, []).append(known_image)
+    tenant_images: dict[str, list[objects.Image]] = {}
+    for cluster_image in cluster_images:
+        if cluster_image.meta.tenant:
+            tenant_images.setdefault(cluster_image.manifest_digest, []).append(cluster_image)
     rows: dict[tuple[str, str, str], LoadedImage] = {}  # by name, tenant and app
-    for image in held:
-        owners = of_tenants.get(image.manifest_digest, [])
+    for image in local_images:
+        owners = tenant_images.get(image.manifest_digest, [])
         rows.update(((owner.meta.name, *scope_of(owner)), image) for owner in owners)
         if not owners or "@" not in image.name:
             rows[image.name, "", ""] = image

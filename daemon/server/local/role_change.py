@@ -20,8 +20,10 @@ RETRY_S_MAX = 600.0
 
 
 class RoleChange:
-    """Outlasts the components that it restarts. `reenter` is Fairwayd's; `changing` is the lock for membership
-    changes."""
+    """Restarts a promoted worker as a voter. It outlives the components that it restarts.
+
+    `reenter` is `Fairwayd.reenter`; `changing` is the lock for membership changes.
+    """
 
     def __init__(
         self,

@@ -34,7 +34,7 @@ POLL_INTERVAL_S_MAX = 60.0
 IDENTITY_RENEWED_AFTER_MS = 3_600_000
 BACK_OFF_S_MIN = 0.5
 BACK_OFF_S_MAX = 30.0
-STEADY_S = 10.0  # after which a process counts as working
+STEADY_S = 10.0  # a process that has run for this long counts as working
 
 
 class _Binding(NamedTuple):
@@ -61,11 +61,11 @@ class WebPageAgent:
     async def run(self) -> None:
         """Starts, restarts and stops the process as the settings change, until cancelled."""
         while True:
-            place = self._binding()
+            binding = self._binding()
             async with trio.open_nursery() as nursery:
-                if place is not None:
-                    nursery.start_soon(self._supervise, place)
-                while self._binding() == place:
+                if binding is not None:
+                    nursery.start_soon(self._supervise, binding)
+                while self._binding() == binding:
                     await self._voter.store.changed(self._voter.store.revision)
                 nursery.cancel_scope.cancel()
             self._report("")
@@ -77,7 +77,7 @@ class WebPageAgent:
         address = node.network.tunnel_address if node is not None else ""
         return _Binding(host, address) if host and address else None
 
-    async def _supervise(self, place: _Binding) -> None:
+    async def _supervise(self, binding: _Binding) -> None:
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
 
         async def note_steady() -> None:
@@ -86,7 +86,7 @@ class WebPageAgent:
             self._report("")
 
         while True:
-            async with trio.open_nursery() as nursery, aclosing(self._orders(place)) as orders:
+            async with trio.open_nursery() as nursery, aclosing(self._orders(binding)) as orders:
                 nursery.start_soon(note_steady)
                 try:
                     problem = f"its process ended with status {await self._serve(orders)}; fairwayd's log says why"
@@ -96,13 +96,13 @@ class WebPageAgent:
             self._report(problem)
             await trio.sleep(backoff.next())
 
-    async def _orders(self, place: _Binding) -> AsyncGenerator[WebPageOrder, None]:
+    async def _orders(self, binding: _Binding) -> AsyncGenerator[WebPageOrder, None]:
         store = self._voter.store
-        sent = None
+        last_order = None
         signer_pem = b""
         signed_unix_ms = 0
         identity_pem = b""
-        while self._binding() == place:
+        while self._binding() == binding:
             revision = store.revision
             cluster = cluster_of(store)
             identity = self._voter.identity
@@ -112,17 +112,17 @@ class WebPageAgent:
                 signed_unix_ms = clock.unix_ms()
                 name = spiffe_id(identity.cluster_id, page_frontends(cluster)[0])
                 identity_pem = workload_identity(open_authority(cluster, identity.cluster_key), name, signed_unix_ms)
-            own = store.get(objects.Node, identity.node_id) or objects.Node()
+            local_node = store.get(objects.Node, identity.node_id) or objects.Node()
             providers = sorted(store.table(OidcProvider), key=lambda provider: provider.meta.name)
             order = WebPageOrder(
-                host=place.host,
-                address=place.address,
+                host=binding.host,
+                address=binding.address,
                 port=WEB_PAGE_PORT,
                 user_id=self._user_id,
                 identity_pem=identity_pem,
                 voters=sorted(
-                    voters_of(store, partial(address_from, own, stretched=is_stretched(cluster))),
-                    key=lambda voter: voter.host != own.address,
+                    voters_of(store, partial(address_from, local_node, stretched=is_stretched(cluster))),
+                    key=lambda voter: voter.host != local_node.address,
                 ),
                 logins=[
                     link_of(store, identity, provider)
@@ -131,8 +131,8 @@ class WebPageAgent:
                 ],
                 cluster_name=cluster.meta.name,
             )
-            if order != sent:
-                yield (sent := order)
+            if order != last_order:
+                yield (last_order := order)
             await trio.sleep(POLL_INTERVAL_S_MIN)
             with trio.move_on_after(POLL_INTERVAL_S_MAX):
                 await store.changed(revision)

@@ -25,7 +25,8 @@ def plan_web_page(draft: Draft, request: SetWebPageRequest) -> None:
         require_level(draft.store, MONITORING_LEVEL, "web pages behind a route")
         page = after.web_page
         page.CopyFrom(request.page)
-        page.host, page.issuer = page.host.lower().removesuffix("."), page.issuer or CLUSTER_ISSUER
+        page.host = page.host.lower().removesuffix(".")
+        page.issuer = page.issuer or CLUSTER_ISSUER
         if not page.host or set("*/:") & set(page.host) or page.host.rpartition(".")[2].isdigit():
             raise Refused("the page needs one host name, such as fairway.example.com: no URL, address or wildcard")
         if len(page.allow_from) > NETWORKS_MAX:

@@ -13,7 +13,7 @@ from proto.web_page_pb2 import WebPageOrder
 
 
 async def serve_page(orders: AsyncIterable[WebPageOrder]) -> int:
-    """Returns the exit status if the process ends by itself. Raises OSError."""
+    """Starts the process and sends it each order. Returns its exit status if it ends by itself. Raises OSError."""
     process = await trio.lowlevel.open_process(
         [
             *("setpriv", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all,+setuid,+setgid,+dac_read_search"),

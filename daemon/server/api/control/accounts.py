@@ -22,12 +22,12 @@ class ControlAccounts:
 
     async def list_accounts(self, request: api.ListAccountsRequest, call: Call) -> api.ListAccountsReply:
         store = await call.current_store()
-        found = (
+        matches = (
             [accounts.redacted(accounts.find_account(store, request.name))]
             if request.name
             else accounts.list_accounts_redacted(store)
         )
-        return api.ListAccountsReply(accounts=found, now_unix_ms=clock.unix_ms())
+        return api.ListAccountsReply(accounts=matches, now_unix_ms=clock.unix_ms())
 
     async def change_grant(self, request: api.ChangeGrantRequest, call: Call) -> api.AccountReply:
         return await call.commit(lambda draft: accounts.plan_change_grant(draft, request))

@@ -24,14 +24,14 @@ class ControlAddressPools:
 
     async def grow_pools(self, request: GrowPoolsRequest, call: Call) -> GrowPoolsReply:
         store = await call.current_store()
-        reached: dict[str, Sequence[HostRoute]] = {}
+        routes_by_node: dict[str, Sequence[HostRoute]] = {}
 
         async def ask(node: objects.Node) -> None:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 async with call.peers.temporary_host(node.meta.id, node.address, node.api_port) as stub:
-                    asked: Any = stub.ReadHostRoutes(ReadHostRoutesRequest(), timeout=ANSWER_S_MAX)
-                    reached[node.meta.id] = (await grpc_trio.call(asked)).routes
+                    rpc: Any = stub.ReadHostRoutes(ReadHostRoutesRequest(), timeout=ANSWER_S_MAX)
+                    routes_by_node[node.meta.id] = (await grpc_trio.call(rpc)).routes
 
         if grown(store, request) != next(iter(store.table(objects.Cluster))):
             await ask_each([node for node in store.table(objects.Node) if node.state == objects.NODE_STATE_READY], ask)
-        return await call.commit(lambda draft: plan_grow_pools(draft, request, reached))
+        return await call.commit(lambda draft: plan_grow_pools(draft, request, routes_by_node))

@@ -12,7 +12,7 @@ from daemon.node.errors import Refused
 from proto import alerts_pb2 as alerts
 from proto.process import clock
 
-DETAILED_BYTES_MAX = 1 << 20  # of a reply; further alerts come without their log lines
+DETAILED_BYTES_MAX = 1 << 20  # reply size after which alerts are returned without their log lines
 
 
 class ControlAlerts:
@@ -38,16 +38,16 @@ class ControlAlerts:
     async def create_silence(self, request: alerts.CreateSilenceRequest, call: Call) -> alerts.CreateSilenceReply:
         tenant = call.tenant if call.is_for_tenant else ""
         reply = await call.commit(lambda draft: plan_silence(draft, request, tenant, call.actor))
-        await _mark(call)
+        await _update_silenced(call)
         return reply
 
     async def remove_silence(self, request: alerts.RemoveSilenceRequest, call: Call) -> alerts.RemoveSilenceReply:
         silence = await call.commit(lambda draft: plan_end_silence(draft, request.silence))
-        await _mark(call)
+        await _update_silenced(call)
         return alerts.RemoveSilenceReply(silence=silence)
 
 
-async def _mark(call: Call) -> None:
+async def _update_silenced(call: Call) -> None:
     """Updates which alerts are silenced now, so that the caller sees it. On failure the leader's next round does it."""
     with contextlib.suppress(Refused):
         await call.leading().writer.commit(plan_silenced)

@@ -48,7 +48,7 @@ class ControlApps:
         files = prepared_files(request.app, call.identity)
 
         def plan(draft: Draft) -> control.PlanAppReply:
-            by = Deployer(
+            deployer = Deployer(
                 call.actor,
                 variable_cipher(draft.store, call.identity),
                 files,
@@ -56,7 +56,7 @@ class ControlApps:
                 plan_only=True,
                 is_admin=call.access.rights.is_admin,
             )
-            return plan_request(draft, request, by)[0]
+            return plan_request(draft, request, deployer)[0]
 
         checked = await check_if_routed(request.app)
         changes = await call.dry_run(plan)
@@ -75,14 +75,14 @@ class ControlApps:
         def plan(draft: Draft) -> Deployed:
             nonlocal planned_at
             planned_at = draft.store.revision
-            by = Deployer(
+            deployer = Deployer(
                 call.actor,
                 variable_cipher(draft.store, call.identity),
                 files,
                 checked,
                 is_admin=call.access.rights.is_admin,
             )
-            changes, app = plan_request(draft, request, by)
+            changes, app = plan_request(draft, request, deployer)
             check_held(draft.store, request.app)
             if changes.other_project and not request.take_over:
                 draft.discard()
@@ -139,15 +139,15 @@ class ControlApps:
 
     async def list_services(self, request: control.ListServicesRequest, call: Call) -> control.ListServicesReply:
         store = await call.current_store()
-        found = lookup.find_services(store, request.service, request.app)
-        found.sort(key=lambda service: (service.app, service.meta.name))
-        all_of_them = [service if request.service else views.without_history(service) for service in found]
-        return control.ListServicesReply(services=[views.service_view(store, service) for service in all_of_them])
+        matches = lookup.find_services(store, request.service, request.app)
+        matches.sort(key=lambda service: (service.app, service.meta.name))
+        services = [service if request.service else views.without_history(service) for service in matches]
+        return control.ListServicesReply(services=[views.service_view(store, service) for service in services])
 
     async def scale_service(self, request: control.ScaleServiceRequest, call: Call) -> control.ScaleServiceReply:
         def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
-            after = plan_scale(draft, lookup.find_service(draft.store, request.service), request.replicas)
-            return (after, [*service_data_warnings(draft.store, after), *anonymous_warnings(draft)])
+            updated = plan_scale(draft, lookup.find_service(draft.store, request.service), request.replicas)
+            return (updated, [*service_data_warnings(draft.store, updated), *anonymous_warnings(draft)])
 
         service, warnings = await call.commit(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service
@@ -167,9 +167,13 @@ class ControlApps:
 
     async def steer_rollout(self, request: control.SteerRolloutRequest, call: Call) -> control.SteerRolloutReply:
         def plan(draft: Draft) -> tuple[objects.Service, str, list[str]]:
-            (after, message) = plan_steer(draft, lookup.find_service(draft.store, request.service), request)
-            warnings = promotion_warnings(draft.store, after, request)
-            return (after, message, [*warnings, *service_data_warnings(draft.store, after), *anonymous_warnings(draft)])
+            (updated, message) = plan_steer(draft, lookup.find_service(draft.store, request.service), request)
+            warnings = promotion_warnings(draft.store, updated, request)
+            return (
+                updated,
+                message,
+                [*warnings, *service_data_warnings(draft.store, updated), *anonymous_warnings(draft)],
+            )
 
         (service, message, warnings), revision = await call.commit_with_revision(plan)
         stored = call.store.get(objects.Service, service.meta.id) or service

@@ -45,11 +45,11 @@ class ControlAudit:
             if page.records or trio.current_time() >= next_page_s:
                 await send(page)
                 next_page_s = trio.current_time() + IDLE_PAGE_S
-            goes_on = request.follow and not 0 < request.until_unix_ms < clock.unix_ms()
-            if index.has_more(revision) and (goes_on or revision < last_revision):
+            keeps_following = request.follow and not 0 < request.until_unix_ms < clock.unix_ms()
+            if index.has_more(revision) and (keeps_following or revision < last_revision):
                 await call.meter.pay()
                 await trio.lowlevel.checkpoint()
-            elif goes_on:
+            elif keeps_following:
                 last_revision = call.store.revision
                 with trio.move_on_at(next_page_s):
                     await added.wait()

@@ -25,12 +25,12 @@ class ControlBackup:
         await call.audit()
         seal = request.seal
         key = request.sealing_key
-        made = backup_pieces(call.member, call.identity, self._archives, seal, key, clock.unix_ms())
-        async with contextlib.aclosing(made) as pieces:
+        stream = backup_pieces(call.member, call.identity, self._archives, seal, key, clock.unix_ms())
+        async with contextlib.aclosing(stream) as pieces:
             async for piece in pieces:
                 await send(control.BackupChunk(data=piece))
 
     async def end_rehearsal(self, request: control.EndRehearsalRequest, call: Call) -> control.EndRehearsalReply:
 
-        described = await call.dry_run(plan_end) if request.plan_only else await call.commit(plan_end)
-        return control.EndRehearsalReply(plan=described)
+        description = await call.dry_run(plan_end) if request.plan_only else await call.commit(plan_end)
+        return control.EndRehearsalReply(plan=description)

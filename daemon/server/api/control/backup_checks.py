@@ -48,17 +48,17 @@ def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
     def target_of(volume: Volume) -> str:
         return volume.backup_status.good.snapshot.target or volume.backup.target
 
-    if not (found := [volume for volume in volumes if target in ("", target_of(volume))]):
+    if not (matches := [volume for volume in volumes if target in ("", target_of(volume))]):
         raise Refused(f"no {'such ' * bool(request.volume)}volume is backed up to {target}", Kind.NOT_FOUND)
-    return sorted(found, key=name_in_cluster)
+    return sorted(matches, key=name_in_cluster)
 
 
 async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
     reply = VerifyBackupsReply(subject=name_in_cluster(volume), failed=True)
     store = call.store
-    while (other := drills.drill_of(store, volume)) is not None:
-        if other.staged and other.restore.id == volume.backup_status.good.snapshot.id:
-            break  # it shows all that a new one would
+    while (running_drill := drills.drill_of(store, volume)) is not None:
+        if running_drill.staged and running_drill.restore.id == volume.backup_status.good.snapshot.id:
+            break  # it restores the same backup, so a new drill would show nothing more
         await store.changed(store.revision)
     try:
         run = await call.commit(partial(drills.plan_drill, volume=store.get(Volume, volume.meta.id) or volume))
@@ -67,9 +67,10 @@ async def _drill(call: Call, volume: Volume) -> VerifyBackupsReply:
         return reply
     while drills.drill_of(store, volume) is not None:
         await store.changed(store.revision)
-    ended = (store.get(Volume, volume.meta.id) or Volume()).backup_status.drill
-    if ended.id != run.id:
+    last_drill = (store.get(Volume, volume.meta.id) or Volume()).backup_status.drill
+    if last_drill.id != run.id:
         reply.message = "the drill was cancelled"
     else:
-        reply.message, reply.failed = ended.result.error or describe_restore(ended), bool(ended.result.error)
+        reply.message = last_drill.result.error or describe_restore(last_drill)
+        reply.failed = bool(last_drill.result.error)
     return reply

@@ -37,7 +37,8 @@ from spec.formatting import names_text
 from spec.pages import Page
 
 DRAINED_S_MAX = 10.0
-VOTERS_WAIT_S_MAX, VOTERS_POLL_S = 3.0, 0.1
+VOTERS_WAIT_S_MAX = 3.0
+VOTERS_POLL_S = 0.1
 
 
 async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
@@ -63,7 +64,7 @@ async def remove_node(
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
     with trio.move_on_after(VOTERS_WAIT_S_MAX):  # a new leader has yet to hear the others
-        while _voters_lacking(context, context.store, node.meta.id):  # noqa: ASYNC110 Raft has no event for it
+        while _missing_voters(context, context.store, node.meta.id):  # noqa: ASYNC110 Raft has no event for it
             await trio.sleep(VOTERS_POLL_S)
     _require_majority_without(context, context.store, node)
     if not request.force and node.availability == objects.AVAILABILITY_DRAINING:
@@ -79,9 +80,10 @@ async def remove_node(
     def plan(draft: Draft) -> str:
         _require_majority_without(context, draft.store, node)
         if node.meta.id in (voters := context.member.status().voters):  # two removals at once must conflict
-            if leading.voters.has_few_voters():  # the third one has lost its vote since this call began
+            if leading.voters.has_few_voters():  # the third voter has lost its vote since this call began
                 raise voters_changing()
-            for other in filter(None, (draft.store.get(objects.Node, each) for each in voters if each != node.meta.id)):
+            other_ids = (voter_id for voter_id in voters if voter_id != node.meta.id)
+            for other in filter(None, (draft.store.get(objects.Node, voter_id) for voter_id in other_ids)):
                 draft.check(other)
         return plan_remove_node(draft, request)
 
@@ -100,27 +102,31 @@ async def remove_node(
 
 
 def _theft_note(store: Store, node: objects.Node) -> str:
-    """Returns what a removed voter's holder still has."""
-    issued = (each for each in store.table(Account) if each.issued_on == node.meta.name and not each.revoked_unix_ms)
-    admins = names_text(sorted(each.meta.name for each in issued), "admins", 10)
+    """Returns a warning about the keys and admin accounts that whoever has a removed voter's disk could use."""
+    issued = (
+        account
+        for account in store.table(Account)
+        if account.issued_on == node.meta.name and not account.revoked_unix_ms
+    )
+    admins = names_text(sorted(account.meta.name for account in issued), "admins", 10)
     more = f", and root there created {admins}" if admins else ""
     return f' Its disk has the cluster\'s keys{more}; if others have it, follow "After a theft" in {Page.ROTATION}.'
 
 
-def _voters_lacking(context: VoterContext, store: Store, node_id: str) -> frozenset[str]:
+def _missing_voters(context: VoterContext, store: Store, node_id: str) -> frozenset[str]:
     """Returns the voters that are down or being removed, if the majority therefore depends on this node."""
     health = voter_health(context.member.status())
     others = health.voters - {node_id}
-    staying = {each for each in health.healthy & others if each in store.table(objects.Node)}
+    staying = {voter_id for voter_id in health.healthy & others if voter_id in store.table(objects.Node)}
     return others - staying if node_id in health.healthy and 2 * len(staying) <= len(others) else frozenset()
 
 
 def _require_majority_without(context: VoterContext, store: Store, node: objects.Node) -> None:
     """Refuses the removal of a running voter that the majority depends on, since a removed host stops at once."""
-    lacking = [store.get(objects.Node, each) for each in _voters_lacking(context, store, node.meta.id)]
-    if None in lacking:
+    missing_voters = [store.get(objects.Node, voter_id) for voter_id in _missing_voters(context, store, node.meta.id)]
+    if None in missing_voters:
         raise Refused("another voter is being removed; nothing was changed: try again in a moment", Kind.UNAVAILABLE)
-    if names := sorted(each.meta.name for each in lacking if each is not None):
+    if names := sorted(voter.meta.name for voter in missing_voters if voter is not None):
         raise Refused(
             f"the cluster would lose its majority without {node.meta.name}, because of {names_text(names, 'voters')}; "
             "nothing was changed. First bring back the voters that are down, or remove them with `fairway host rm`",
@@ -170,10 +176,10 @@ class ControlCluster:
         store = await call.current_store()
         sessions = call.leading().sessions
         leader_id = call.member.status().leader_id or ""
-        page, following = views.page_of_nodes(store, request)
+        page, cursor = views.page_of_nodes(store, request)
         return control.ListNodesReply(
             nodes=[views.node_view(store, node, leader_id, sessions.silent_ms(node.meta.id)) for node in page],
-            next=following,
+            next=cursor,
         )
 
     async def update_node(self, request: control.UpdateNodeRequest, call: Call) -> control.UpdateNodeReply:
@@ -205,7 +211,9 @@ class ControlCluster:
         now = clock.unix_ms()
         replaced = lookup.find_node(call.store, request.replace) if request.replace else None
         if replaced is not None:
-            request.role, request.uses_max, request.remove_after_ms = replaced.role, 1, replaced.remove_after_ms
+            request.role = replaced.role
+            request.uses_max = 1
+            request.remove_after_ms = replaced.remove_after_ms
         terms = token_terms(cluster, request, now)
         terms.replaces_node_id = replaced.meta.id if replaced is not None else ""
         fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
@@ -226,8 +234,8 @@ class ControlCluster:
 
     async def list_tokens(self, _request: control.ListTokensRequest, call: Call) -> control.ListTokensReply:
         store = await call.current_store()
-        known = sorted(store.table(objects.JoinToken), key=lambda token: token.meta.created_unix_ms)
-        return control.ListTokensReply(tokens=[_without_secret(token) for token in known])
+        join_tokens = sorted(store.table(objects.JoinToken), key=lambda token: token.meta.created_unix_ms)
+        return control.ListTokensReply(tokens=[_without_secret(token) for token in join_tokens])
 
     async def revoke_token(self, request: control.RevokeTokenRequest, call: Call) -> control.RevokeTokenReply:
         def plan(draft: Draft) -> None:
@@ -237,8 +245,8 @@ class ControlCluster:
                 if request.token and (token.meta.id.startswith(request.token) or token.meta.name == request.token)
             ]
             if len(matches) != 1:
-                what = "there is no token" if not matches else f"{len(matches)} tokens match"
-                raise Refused(f"{what} {request.token!r}; `fairway host token ls` lists them", Kind.NOT_FOUND)
+                problem = "there is no token" if not matches else f"{len(matches)} tokens match"
+                raise Refused(f"{problem} {request.token!r}; `fairway host token ls` lists them", Kind.NOT_FOUND)
             token = deepcopy(matches[0])
             token.revoked = True
             draft.update(token)

@@ -45,8 +45,8 @@ DECISION_S_MAX = 30.0
 CHECK_S_MAX = 60.0
 OLD_KEYS_S_MAX = 300.0
 HOSTS_CHECKED_MAX = 50
-LISTINGS_AT_ONCE_MAX = 4  # of one target
-RESTORES_MAX = 200  # that one call begins
+LISTINGS_AT_ONCE_MAX = 4  # per target
+RESTORES_MAX = 200  # restores that one call starts
 
 
 @contextlib.contextmanager
@@ -62,7 +62,7 @@ class ControlDataBackups:
 
     def __init__(self, controller: BackupController, open_repository: targets.OpenRepository) -> None:
         self._controller = controller
-        self._open = open_repository
+        self._open_repository = open_repository
         self._listings = WeakValueDictionary[str, trio.CapacityLimiter]()
 
     async def set_backup_target(
@@ -71,19 +71,26 @@ class ControlDataBackups:
         if request.only_password:
             return await self._change_password(call, request.name, request.access.password)
         before = targets.check_request(await call.current_store(), request)
-        kept = targets.kept_host_password(call.identity, before, request.access)
+        host_password = targets.kept_host_password(call.identity, before, request.access)
         with target_errors(request.name):
-            hosts, initialised = await targets.prepare(self._open, request.access, kept)
+            host_credentials, initialised = await targets.prepare(self._open_repository, request.access, host_password)
         if initialised:
             note_effect()  # a second attempt would not know that the repository is new
-        target = await call.commit(lambda draft: targets.plan_set(draft, call.identity, request, hosts, initialised))
+        target = await call.commit(
+            lambda draft: targets.plan_set(draft, call.identity, request, host_credentials, initialised)
+        )
         self._controller.target_maintenance.note_changed(request.name, initialised)
-        warnings = [*targets.tenant_access_warnings(unfiltered(call.store), target), *await _host_warnings(call, hosts)]
+        warnings = [
+            *targets.tenant_access_warnings(unfiltered(call.store), target),
+            *await _host_warnings(call, host_credentials),
+        ]
         if initialised:
             warnings.extend(targets.empty_warnings(unfiltered(call.store), target))
         warnings.extend(targets.same_repository_warnings(unfiltered(call.store), target))
-        granted = (tenant for tenant in unfiltered(call.store).table(Tenant) if tenant.meta.name in request.tenants)
-        warnings.extend(sharing_warnings(target, granted))
+        granted_tenants = (
+            tenant for tenant in unfiltered(call.store).table(Tenant) if tenant.meta.name in request.tenants
+        )
+        warnings.extend(sharing_warnings(target, granted_tenants))
         return messages.SetBackupTargetReply(target=without_secrets(target), initialised=initialised, warnings=warnings)
 
     async def _change_password(self, call: Call, name: str, password: str) -> messages.SetBackupTargetReply:
@@ -96,16 +103,18 @@ class ControlDataBackups:
                 passwords.has_old_keys(target) and not target.retention_problem
             ):
                 await store.changed(store.revision)
-        why = target.status.failure or target.retention_problem or "that takes a while"
-        kept = f"the old password works until the state is backed up and its keys are removed: {why}"
-        warnings = [kept] * bool(target.old_key_ids) + targets.same_repository_warnings(unfiltered(store), target)
+        reason = target.status.failure or target.retention_problem or "that takes a while"
+        old_password_warning = f"the old password works until the state is backed up and its keys are removed: {reason}"
+        warnings = [old_password_warning] * bool(target.old_key_ids) + targets.same_repository_warnings(
+            unfiltered(store), target
+        )
         return messages.SetBackupTargetReply(target=without_secrets(target), warnings=warnings)
 
     async def list_backup_targets(
         self, _request: messages.ListBackupTargetsRequest, call: Call
     ) -> messages.ListBackupTargetsReply:
-        found = sorted((await call.current_store()).table(BackupTarget), key=lambda target: target.meta.name)
-        return messages.ListBackupTargetsReply(targets=map(without_secrets, found))
+        backup_targets = sorted((await call.current_store()).table(BackupTarget), key=lambda target: target.meta.name)
+        return messages.ListBackupTargetsReply(targets=map(without_secrets, backup_targets))
 
     async def remove_backup_target(
         self, request: messages.RemoveBackupTargetRequest, call: Call
@@ -137,16 +146,16 @@ class ControlDataBackups:
         await call.current_store()
         if not request.volume:
             check_action(call.access, [BackupTarget()])
-            found = await self._snapshots(call, find_target(call.store, request.target))
-            states = [backup for backup in found if backup.kind == STATE]
+            backups = await self._snapshots(call, find_target(call.store, request.target))
+            states = [backup for backup in backups if backup.kind == STATE]
             annotate(states, find_target(call.store, request.target).status)
             mark_foreign(states, own_cluster(call.store))
             return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
         volume = _find_volume(call, request.volume)
         restored = (slot_volume.backup_status.restored for slot_volume in runs_plan.with_slots(call.store, volume))
-        last = max((run for run in restored if run.id), key=lambda run: run.started_unix_ms, default=None)
-        snapshots, _ = await self._find(call, volume, request, {}, slots=True)
-        return messages.ListBackupsReply(snapshots=snapshots, restored=last)
+        last_restore = max((run for run in restored if run.id), key=lambda run: run.started_unix_ms, default=None)
+        snapshots, _ = await self._find_backups(call, volume, request, {}, slots=True)
+        return messages.ListBackupsReply(snapshots=snapshots, restored=last_restore)
 
     async def remove_backups(self, request: messages.RemoveBackupsRequest, call: Call) -> messages.ListBackupsReply:
         refuse_in_rehearsal(store := await call.current_store(), TARGET_WRITES)
@@ -157,18 +166,18 @@ class ControlDataBackups:
             check_action(call.access, [BackupTarget()])
             subject = target = find_target(store, request.target)
 
-        def choose(found: list[BackupSnapshot]) -> list[BackupSnapshot]:
-            now = runs_plan.find_subject(store, subject.meta.id) or subject
-            if isinstance(now, Volume):
-                return chosen_for_removal(_of_volume(call, found, now, ""), request.snapshots, now)
-            own = [
+        def choose(backups: list[BackupSnapshot]) -> list[BackupSnapshot]:
+            current = runs_plan.find_subject(store, subject.meta.id) or subject
+            if isinstance(current, Volume):
+                return chosen_for_removal(_volume_snapshots(call, backups, current, ""), request.snapshots, current)
+            candidates = [
                 backup
-                for backup in found
+                for backup in backups
                 if backup.kind in (STATE, IMAGE) and backup.cluster_id == call.identity.cluster_id
             ]
-            own = [backup for backup in own if backup.kind == STATE or backup.damaged]
-            mark_foreign(own, own_cluster(store))
-            return chosen_for_removal(own, request.snapshots, now)
+            candidates = [backup for backup in candidates if backup.kind == STATE or backup.damaged]
+            mark_foreign(candidates, own_cluster(store))
+            return chosen_for_removal(candidates, request.snapshots, current)
 
         await call.audit(subject)
         with target_errors(target.meta.name):
@@ -183,21 +192,21 @@ class ControlDataBackups:
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
         reply = messages.StartedBackups()
-        listed = dict[str, list[BackupSnapshot] | Refused]()
+        listings = dict[str, list[BackupSnapshot] | Refused]()
         unreadable: dict[str, list[str]] = {}  # ids of snapshots, by target
         for volume in volumes:
             try:
                 if len(reply.runs) >= RESTORES_MAX:
                     reply.problems.append(f"{RESTORES_MAX} restores were begun; repeat the command for the others")
                     break
-                found, asked = await self._find(call, volume, request, listed)
-                wanted = restore_plan.restore_choice(found, volume, names_text(asked, "targets"), request)
-                if restore_plan.lacks_data(volume) and (source := wanted.snapshot.target) not in unreadable:
+                backups, target_names = await self._find_backups(call, volume, request, listings)
+                choice = restore_plan.restore_choice(backups, volume, names_text(target_names, "targets"), request)
+                if restore_plan.lacks_data(volume) and (source := choice.snapshot.target) not in unreadable:
                     with target_errors(source):  # a restored state may not know of the newest backup
-                        repository = self._open(host_access(call.identity, find_target(call.store, source)))
+                        repository = self._open_repository(host_access(call.identity, find_target(call.store, source)))
                         unreadable[source] = await repository.unreadable_snapshots()
-                started = await call.commit(lambda draft: restore_plan.plan_restore(draft, wanted, request))  # noqa: B023
-                if ids := unreadable.get(wanted.snapshot.target):
+                started = await call.commit(lambda draft: restore_plan.plan_restore(draft, choice, request))  # noqa: B023
+                if ids := unreadable.get(choice.snapshot.target):
                     started.warnings.append(describe_unreadable(ids))
                 reply.runs.append(started)
             except Refused as refused:
@@ -212,54 +221,54 @@ class ControlDataBackups:
             )
         return reply
 
-    async def _find(
+    async def _find_backups(
         self,
         call: Call,
         volume: Volume,
         request: messages.ListBackupsRequest | messages.RestoreVolumeRequest,
-        listed: dict[str, list[BackupSnapshot] | Refused],
+        listings: dict[str, list[BackupSnapshot] | Refused],
         slots: bool = False,
     ) -> tuple[list[BackupSnapshot], list[str]]:
         """Returns a volume's backups, oldest first, and the targets queried. If it lacks its data, all targets are
-        tried before reporting none. `listed` caches their answers, so that an unresponsive one is waited for once."""
+        tried before reporting none. `listings` caches their answers, so that an unresponsive one is waited for once."""
         from daemon.operations.backup.data.restore_plan import lacks_data
 
-        async def at(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
-            found: list[BackupSnapshot] = []
+        async def search_in(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
+            backups: list[BackupSnapshot] = []
             for name in names:
-                if name not in listed:
+                if name not in listings:
                     try:
-                        listed[name] = await self._snapshots(call, find_target(call.store, name))
+                        listings[name] = await self._snapshots(call, find_target(call.store, name))
                     except Refused as refused:
-                        listed[name] = refused
-                if isinstance(answer := listed[name], Refused):
+                        listings[name] = refused
+                if isinstance(answer := listings[name], Refused):
                     choice = "; --from asks one target alone" if names[1:] else ""
                     raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
-                found += answer
-            unique = sorted({backup.id: backup for backup in found}.values(), key=lambda backup: backup.unix_ms)
-            own = _of_volume(call, unique, volume, request.cluster, slots)
+                backups += answer
+            unique = sorted({backup.id: backup for backup in backups}.values(), key=lambda backup: backup.unix_ms)
+            volume_backups = _volume_snapshots(call, unique, volume, request.cluster, slots)
             inherited_id = volume.backup_status.inherited_id
-            if not own and inherited_id and isinstance(request, messages.RestoreVolumeRequest):
+            if not volume_backups and inherited_id and isinstance(request, messages.RestoreVolumeRequest):
                 return [backup for backup in unique if backup.id.startswith(inherited_id)], names
-            return own, names
+            return volume_backups, names
 
-        searched = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
-        if searched and not (volume.backup.target or volume.backup_status.good.snapshot.target):
-            return await at(searched)
-        found, asked = await at(_likely_targets(call, volume, request.target))
-        return await at(searched) if searched and not found else (found, asked)
+        all_targets = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
+        if all_targets and not (volume.backup.target or volume.backup_status.good.snapshot.target):
+            return await search_in(all_targets)
+        matches, target_names = await search_in(_likely_targets(call, volume, request.target))
+        return await search_in(all_targets) if all_targets and not matches else (matches, target_names)
 
     async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
         with target_errors(target.meta.name):
             async with self._listings.setdefault(target.meta.id, trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)):
-                found = await self._open(host_access(call.identity, target)).snapshots()
-        for backup in found:
+                backups = await self._open_repository(host_access(call.identity, target)).snapshots()
+        for backup in backups:
             backup.target = target.meta.name
-        mark_damaged(found, target)
-        return found
+        mark_damaged(backups, target)
+        return backups
 
 
-async def _to_restore(call: Call, named: str) -> list[Volume]:
+async def _to_restore(call: Call, volume_name: str) -> list[Volume]:
     """Returns the volumes to restore, waiting until it is known which data is lost. That takes a moment after hosts
     were removed or have joined, and after a scale-down until the tasks have stopped."""
     from daemon.operations.backup.data.restore_plan import is_undecided, waiting_volumes
@@ -268,7 +277,9 @@ async def _to_restore(call: Call, named: str) -> list[Volume]:
     until_s = trio.current_time() + DECISION_S_MAX
     while True:
         nodes = store.table(Node).by_id()
-        volumes = [*runs_plan.with_slots(store, _find_volume(call, named))] if named else waiting_volumes(store)
+        volumes = (
+            [*runs_plan.with_slots(store, _find_volume(call, volume_name))] if volume_name else waiting_volumes(store)
+        )
         changing = any(is_undecided(volume, nodes) or is_being_released(store, volume) for volume in volumes)
         if trio.current_time() > until_s or not changing:
             return volumes
@@ -288,51 +299,63 @@ def _find_volume(call: Call, text: str) -> Volume:
     return volume
 
 
-def _likely_targets(call: Call, volume: Volume, named: str) -> list[str]:
+def _likely_targets(call: Call, volume: Volume, target_name: str) -> list[str]:
     """Returns the targets that may hold the newest backup. After a change of target, a restored state cannot tell."""
-    own = _target_of(call, volume, named).meta.name
-    last = {slot_volume.backup_status.good.snapshot.target for slot_volume in runs_plan.with_slots(call.store, volume)}
-    return [own] if named else sorted({own} | last.intersection(usable_targets(call.store, tenant_of(volume))))
+    current_target = _target_of(call, volume, target_name).meta.name
+    last_targets = {
+        slot_volume.backup_status.good.snapshot.target for slot_volume in runs_plan.with_slots(call.store, volume)
+    }
+    return (
+        [current_target]
+        if target_name
+        else sorted({current_target} | last_targets.intersection(usable_targets(call.store, tenant_of(volume))))
+    )
 
 
-def _target_of(call: Call, volume: Volume, named: str) -> BackupTarget:
+def _target_of(call: Call, volume: Volume, target_name: str) -> BackupTarget:
     """Returns the named target, or else the one the volume is backed up to, or else the only one."""
-    name = named or volume.backup.target or volume.backup_status.good.snapshot.target
-    if not name and len(known := [*unfiltered(call.store).table(BackupTarget)]) == 1:
+    name = target_name or volume.backup.target or volume.backup_status.good.snapshot.target
+    if not name and len(all_targets := [*unfiltered(call.store).table(BackupTarget)]) == 1:
         with contextlib.suppress(Refused):
-            return find_target(call.store, known[0].meta.name, tenant_of(volume))
+            return find_target(call.store, all_targets[0].meta.name, tenant_of(volume))
     if not name:
-        gone = "" if volume.meta.id else " does not exist, and"
-        raise Refused(f"volume {full_name(volume)}{gone} has no backup target; name one with --from", Kind.NOT_FOUND)
+        missing_note = "" if volume.meta.id else " does not exist, and"
+        raise Refused(
+            f"volume {full_name(volume)}{missing_note} has no backup target; name one with --from", Kind.NOT_FOUND
+        )
     return find_target(call.store, name, tenant_of(volume))
 
 
-def _of_volume(
+def _volume_snapshots(
     call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
 ) -> list[BackupSnapshot]:
     """Returns a volume's snapshots. Non-admins get none of another cluster, history or earlier same-named tenant."""
     name = full_name(volume)
     tenant = tenant_of(volume)
-    own_id = call.identity.cluster_id
+    cluster_id = call.identity.cluster_id
 
-    def is_its(backup: BackupSnapshot) -> bool:
+    def belongs_to_volume(backup: BackupSnapshot) -> bool:
         stem, _, slot = backup.volume.rpartition(".")
         return backup.tenant == tenant and (backup.volume == name or (slots and stem == name and slot.isdecimal()))
 
-    found = [deepcopy(snapshot) for snapshot in snapshots if is_its(snapshot)]
-    mark_foreign(found, own_cluster(call.store))
+    backups = [deepcopy(snapshot) for snapshot in snapshots if belongs_to_volume(snapshot)]
+    mark_foreign(backups, own_cluster(call.store))
     for slot_volume in runs_plan.with_slots(call.store, volume):
-        annotate(found, slot_volume.backup_status)
-        mark_earlier(found, slot_volume, own_cluster(call.store))
-    own = [backup for backup in found if backup.cluster_id == own_id]
+        annotate(backups, slot_volume.backup_status)
+        mark_earlier(backups, slot_volume, own_cluster(call.store))
+    cluster_backups = [backup for backup in backups if backup.cluster_id == cluster_id]
     if not call.access.rights.is_admin:
         if cluster:
             raise Refused("only an admin of the cluster may use the backups of another cluster", Kind.DENIED)
-        return [backup for backup in own if not (backup.foreign or predates_tenant(call.store, tenant, backup.unix_ms))]
-    if found and not own and not cluster:
-        others = names_text(sorted({f"{backup.cluster_name} ({backup.cluster_id})" for backup in found}), "clusters")
+        return [
+            backup
+            for backup in cluster_backups
+            if not (backup.foreign or predates_tenant(call.store, tenant, backup.unix_ms))
+        ]
+    if backups and not cluster_backups and not cluster:
+        others = names_text(sorted({f"{backup.cluster_name} ({backup.cluster_id})" for backup in backups}), "clusters")
         raise Refused(f"the backups of volume {name} are of {others}; choose one with --cluster", Kind.NOT_FOUND)
-    return of_cluster(found, cluster) if cluster else own
+    return of_cluster(backups, cluster) if cluster else cluster_backups
 
 
 async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
@@ -340,19 +363,20 @@ async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
     folder = is_folder(access.repository)
     request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
     ready = (node for node in call.store.table(Node) if node.state == NODE_STATE_READY and (folder or node.voter))
-    unable: dict[str, list[str]] = {}
+    hosts_by_problem: dict[str, list[str]] = {}
 
     async def ask(node: Node) -> None:
         try:
             await call.forward_to(node.meta.id, "CheckBackupTarget", request, timeout=CHECK_S_MAX)
         except (Refused, grpc.aio.AioRpcError) as error:
-            why = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
-            unable.setdefault(why or "no answer", []).append(node.meta.name)
+            reason = error.details() if isinstance(error, grpc.aio.AioRpcError) else str(error)
+            hosts_by_problem.setdefault(reason or "no answer", []).append(node.meta.name)
 
     async with trio.open_nursery() as nursery:
         for node in sorted(ready, key=lambda node: not node.voter)[:HOSTS_CHECKED_MAX]:
             if node.meta.id != call.identity.node_id:
                 nursery.start_soon(ask, node)
     return [
-        f"backups will fail on {names_text(sorted(names), 'hosts')}: {why}" for why, names in sorted(unable.items())
+        f"backups will fail on {names_text(sorted(names), 'hosts')}: {reason}"
+        for reason, names in sorted(hosts_by_problem.items())
     ]

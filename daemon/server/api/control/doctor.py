@@ -17,22 +17,22 @@ from proto.process.grpc_trio import call as answered
 class ControlDoctor:
     """Runs on any voter."""
 
-    def __init__(self, own: DoctorAgent, of_services: ServiceFindings) -> None:
-        self._own = own
-        self._of_services = of_services
+    def __init__(self, local_doctor: DoctorAgent, service_findings: ServiceFindings) -> None:
+        self._local_doctor = local_doctor
+        self._service_findings = service_findings
 
     async def doctor(self, request: messages.DoctorRequest, call: Call) -> messages.DoctorReply:
-        return await ClusterCheck(call, self._own, self._of_services).ask(request.hosts_max)
+        return await ClusterCheck(call, self._local_doctor, self._service_findings).ask(request.hosts_max)
 
     async def trace_path(self, request: messages.TracePathRequest, call: Call) -> messages.TracePathReply:
-        return await PathTracer(call, self._own, call.access.sees_hosts).trace(request)
+        return await PathTracer(call, self._local_doctor, call.access.sees_hosts).trace(request)
 
     async def read_metrics(self, request: messages.ReadMetricsRequest, call: Call) -> messages.ReadMetricsReply:
         if not request.node:
-            return await self._own.read_metrics()
+            return await self._local_doctor.read_metrics()
         node = lookup.find_node(call.store, request.node)
         if node.meta.id == call.identity.node_id:
-            return await self._own.read_metrics()
+            return await self._local_doctor.read_metrics()
         stub = call.peers.host(node.meta.id, node.address, node.api_port)
         try:
             return await answered(stub.ReadMetrics(messages.ReadMetricsRequest(), timeout=HOST_S_MAX))  # type: ignore[arg-type]

@@ -28,25 +28,27 @@ class ControlEvents:
     async def list_events(self, request: ListEventsRequest, call: Call, send: Send) -> None:
         archive = self._archive
         until_unix_ms = request.until_unix_ms
-        asked = EventFilter(app=request.app, since_unix_ms=request.since_unix_ms, until_unix_ms=until_unix_ms)
+        event_filter = EventFilter(app=request.app, since_unix_ms=request.since_unix_ms, until_unix_ms=until_unix_ms)
         await archive.catch_up()
         start: EventPosition | None = None
         if not request.since_unix_ms:
             start = archive.revision, _LAST_POSITION
-            newest, _ = await newest_events(archive, call.store, call.access_now(), asked, EVENTS_MAX, start)
+            newest, _ = await newest_events(archive, call.store, call.access_now(), event_filter, EVENTS_MAX, start)
             for _, event in reversed(newest):
                 await send(event)
         while request.since_unix_ms or request.follow:
             changed = archive.changed.next
             revision = archive.revision
-            events, rest = await archive.read(events_of_caller(call.access_now(), asked), start, archive.READ_MAX)
+            events, next_position = await archive.read(
+                events_of_caller(call.access_now(), event_filter), start, archive.READ_MAX
+            )
             access = call.access_now()
-            for place, event in events:
-                start = place
+            for position, event in events:
+                start = position
                 if may_see_event(call.store, access, event):
                     await send(event)
-            if rest is not None:
-                start = rest
+            if next_position is not None:
+                start = next_position
                 await call.meter.pay()
                 continue
             left_s = (until_unix_ms - clock.unix_ms()) / 1000 if until_unix_ms > 0 else math.inf

@@ -22,8 +22,10 @@ class ControlGarbage:
     """Runs on the leader."""
 
     async def read_space(self, request: messages.ReadSpaceRequest, call: Call) -> messages.ReadSpaceReply:
-        passed = messages.ReadSpaceRequest(items=request.items)
-        hosts, silent = await self._ask(call, request.nodes, lambda stub: stub.ReadSpace(passed, timeout=SPACE_S_MAX))
+        host_request = messages.ReadSpaceRequest(items=request.items)
+        hosts, silent = await self._ask_hosts(
+            call, request.nodes, lambda stub: stub.ReadSpace(host_request, timeout=SPACE_S_MAX)
+        )
         for item in (item for host in hosts for item in host.items if item.kind == "volume"):
             if (volume := call.store.get(objects.Volume, item.id)) is not None:  # hosts do not know a folder's tenant
                 item.name = in_tenant(item.name, volume.meta.tenant)
@@ -33,13 +35,15 @@ class ControlGarbage:
         self, request: messages.CollectGarbageRequest, call: Call
     ) -> messages.CollectGarbageReply:
         await call.audit()
-        passed = messages.CollectGarbageRequest(plan_only=request.plan_only, logs=request.logs, volumes=request.volumes)
-        hosts, silent = await self._ask(
-            call, request.nodes, lambda stub: stub.CollectGarbage(passed, timeout=COLLECT_S_MAX)
+        host_request = messages.CollectGarbageRequest(
+            plan_only=request.plan_only, logs=request.logs, volumes=request.volumes
+        )
+        hosts, silent = await self._ask_hosts(
+            call, request.nodes, lambda stub: stub.CollectGarbage(host_request, timeout=COLLECT_S_MAX)
         )
         return messages.CollectGarbageReply(hosts=hosts, silent=silent)
 
-    async def _ask(
+    async def _ask_hosts(
         self, call: Call, names: Sequence[str], ask: Callable[[HostStub], Any]
     ) -> tuple[list[Any], list[str]]:
         """Returns the hosts' replies, and an error for each that failed. Raises Refused for an unknown host name."""
@@ -48,7 +52,7 @@ class ControlGarbage:
         answers: list[Any] = []
         silent: list[str] = []
 
-        async def one(node: objects.Node) -> None:
+        async def ask_host(node: objects.Node) -> None:
             try:
                 answer = await answered(ask(call.host(call.node(node.meta.id))))
                 answer.node = node.meta.name
@@ -58,5 +62,5 @@ class ControlGarbage:
                 message = (details() if callable(details) else "") or str(error)
                 silent.append(f"{node.meta.name}: {message}")
 
-        await ask_each({node.meta.id: node for node in nodes}.values(), one)
+        await ask_each({node.meta.id: node for node in nodes}.values(), ask_host)
         return sorted(answers, key=lambda answer: answer.node), sorted(silent)

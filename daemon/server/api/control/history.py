@@ -20,5 +20,5 @@ class ControlHistory:
     async def read_history(self, request: ReadHistoryRequest, call: Call) -> ReadHistoryReply:
         if request.kind == HISTORY_KIND_HOST and not call.access.sees_hosts:
             raise call.access.rights.refusal(Verb.VIEW)
-        question = build_query(call.store, request, clock.unix_ms(), call.caller.tenant == ALL_TENANTS)
-        return await self._gatherer.answer(question)
+        query = build_query(call.store, request, clock.unix_ms(), call.caller.tenant == ALL_TENANTS)
+        return await self._gatherer.answer(query)

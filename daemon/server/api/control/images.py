@@ -95,8 +95,8 @@ class ControlImages:
         except OSError as error:
             raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
         self._loaded()
-        known = call.store.table(objects.Image)
-        return control.LoadImageReply(images=[known.get(image.meta.id) or image for image in stored])
+        image_table = call.store.table(objects.Image)
+        return control.LoadImageReply(images=[image_table.get(image.meta.id) or image for image in stored])
 
     async def list_images(self, request: control.ListImagesRequest, call: Call) -> control.ListImagesReply:
         store = await call.current_store()
@@ -132,7 +132,7 @@ class ControlImages:
         store = await call.current_store()
         image = one_matching(store.table(objects.Image), request.image, request.app)
         reply = control.InspectImageReply(image=image, services=users_of(store, image))
-        with contextlib.suppress(RuntimeFailure):  # where this host does not hold it yet
+        with contextlib.suppress(RuntimeFailure):  # this host may not have the image yet
             reply.manifest, config = await self._images.documents(image.manifest_digest)
             reply.config = readable_config(call.access, image, config)
         return reply
@@ -174,11 +174,11 @@ async def _receive_archive(
 
 
 async def _send_progress(progress: Progress, send: Send, ended: trio.Event) -> None:
-    before: list[control.LayerProgress] = []
+    sent_layers: list[control.LayerProgress] = []
     while True:
         with trio.move_on_after(PROGRESS_INTERVAL_S):
             await ended.wait()
             return
-        if progress.layers != before:
-            before = deepcopy(progress.layers)
-            await send(control.PullImageReply(layers=before))
+        if progress.layers != sent_layers:
+            sent_layers = deepcopy(progress.layers)
+            await send(control.PullImageReply(layers=sent_layers))

@@ -27,9 +27,9 @@ class ControlJobs:
 
     async def run_once(self, request: control.RunOnceRequest, call: Call) -> control.RunOnceReply:
         def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
-            named = lookup.find_service(draft.store, request.service)
-            once = plan_run_once(draft, named, request, variable_cipher(draft.store, call.identity))
-            return once, version_warnings(draft, named)
+            base_service = lookup.find_service(draft.store, request.service)
+            one_off = plan_run_once(draft, base_service, request, variable_cipher(draft.store, call.identity))
+            return one_off, version_warnings(draft, base_service)
 
         (service, warnings), revision = await call.commit_with_revision(plan, request.request_id)
         return control.RunOnceReply(service=service, revision=revision, warnings=warnings)

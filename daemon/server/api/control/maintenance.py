@@ -59,7 +59,7 @@ class ControlMaintenance:
         return reply
 
     async def _forecasts(
-        self, call: Call, chosen: Sequence[objects.Node], spec: maintenance.MaintenanceSpec
+        self, call: Call, selected: Sequence[objects.Node], spec: maintenance.MaintenanceSpec
     ) -> list[maintenance.HostForecast]:
         from daemon.operations.maintenance.forecast import Forecast, Forecaster  # loads NumPy, which only leaders need
 
@@ -68,13 +68,13 @@ class ControlMaintenance:
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         forecaster = Forecaster(store, nodes, clock.unix_ms())
         consensus = voter_health(call.member.status())
-        found = []
+        forecasts = []
         cut_off = disconnected_hosts(store)
         spec = spec_for_cluster(spec, len(nodes))
         drains = may_reboot(spec) or not spec.no_drain
-        for node in sorted(chosen, key=lambda node: node.meta.id == consensus.leader_id):
+        for node in sorted(selected, key=lambda node: node.meta.id == consensus.leader_id):
             forecast = forecaster.of(node, spec.allow_downtime) if drains else Forecast()
-            found.append(
+            forecasts.append(
                 maintenance.HostForecast(
                     name=node.meta.name,
                     moved_count=forecast.moved_count,
@@ -89,7 +89,7 @@ class ControlMaintenance:
                 )
             )
             await trio.lowlevel.checkpoint()
-        return found
+        return forecasts
 
     async def steer_maintenance(
         self, request: maintenance.SteerMaintenanceRequest, call: Call

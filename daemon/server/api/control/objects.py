@@ -33,11 +33,11 @@ class ControlObjects:
 
     async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
         """Validates and stores an object, sealing its secret fields before the commit."""
-        given = [(field.name, stored) for field, values in request.object.ListFields() for stored in values]
-        row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in given]), None)
+        objects_given = [(field.name, stored) for field, values in request.object.ListFields() for stored in values]
+        row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in objects_given]), None)
         if row is None:
             raise Refused(f"one object is needed, of {_kind_names()}")
-        created_object: Any = given[0][1]
+        created_object: Any = objects_given[0][1]
         form = form_of(row.form)
         if problems := form.problems(created_object):
             raise Refused(f"{row.word} {created_object.meta.name}: {'; '.join(map(str, problems))}")
@@ -93,11 +93,11 @@ def plan_create(draft: Draft, row: Stored, created_object: Any) -> None:
 def plan_remove(draft: Draft, row: Stored, name: str) -> None:
     """Deletes the object with this name or id. Raises Refused (NOT_FOUND)."""
     table: Iterable[Any] = draft.store.table(_kind(row).message)
-    found = [stored for stored in table if name in (stored.meta.name, stored.meta.id)]
-    if len(found) > 1:
+    matches = [stored for stored in table if name in (stored.meta.name, stored.meta.id)]
+    if len(matches) > 1:
         raise Refused(f"there is a {row.word} {name!r} in several tenants; choose one with --tenant")
-    if found:
-        draft.delete(found[0])
+    if matches:
+        draft.delete(matches[0])
         return
     raise Refused(f"there is no {row.word} {name!r}; `{row.ls}` lists them", Kind.NOT_FOUND)
 

@@ -30,17 +30,17 @@ class ControlOidc:
     async def set_provider(self, request: api.SetProviderRequest, call: Call) -> api.ProviderView:
         store = await call.current_store()
         name = request.provider.meta.name
-        before = plan.find_provider(store, name) if request.update else None
+        existing = plan.find_provider(store, name) if request.update else None
         request.provider.sealed_session_key = new_key()
-        if before is None:
+        if existing is None:
             plan.check_new_provider(store, name)
             provider = request.provider
             provider.meta.CopyFrom(objects.Meta(id=new_id(), name=name, format=1))
         else:
-            opened = deepcopy(before)
-            opened.sealed_client_secret = unseal_field(call.identity, before, "sealed_client_secret")
-            opened.sealed_session_key = unseal_field(call.identity, before, "sealed_session_key")
-            provider = plan.updated(opened, request.provider, request.update)
+            unsealed = deepcopy(existing)
+            unsealed.sealed_client_secret = unseal_field(call.identity, existing, "sealed_client_secret")
+            unsealed.sealed_session_key = unseal_field(call.identity, existing, "sealed_session_key")
+            provider = plan.updated(unsealed, request.provider, request.update)
         plan.complete(provider, call.identity.cluster_id)
         if not request.skip_check:
             try:
@@ -48,15 +48,15 @@ class ControlOidc:
             except Refused as refused:
                 raise Refused(f"{refused.message}. --no-check stores it anyway", Kind.NOT_POSSIBLE) from refused
 
-        def stored(draft: Draft) -> None:
-            if before is None:
+        def store_provider(draft: Draft) -> None:
+            if existing is None:
                 plan.check_new_provider(draft.store, name)
-            elif plan.find_provider(draft.store, name) != before:
+            elif plan.find_provider(draft.store, name) != existing:
                 raise Refused(f"provider {name} was changed meanwhile; try again", Kind.CONFLICT)
             sealed = draft.edit(provider)
             seal_fields(call.identity, sealed)
 
-        await call.commit(stored)
+        await call.commit(store_provider)
         return _view(call, plan.find_provider(call.store, name))
 
     async def list_providers(self, request: api.ListProvidersRequest, call: Call) -> api.ListProvidersReply:

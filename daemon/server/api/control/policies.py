@@ -22,12 +22,12 @@ HOST_S_MAX = 3.0
 class ControlPolicies:
     """Runs on the leader."""
 
-    def __init__(self, own: DoctorAgent) -> None:
-        self._own = own
+    def __init__(self, local_doctor: DoctorAgent) -> None:
+        self._local_doctor = local_doctor
 
     async def apply_policies(self, request: control.ApplyPoliciesRequest, call: Call) -> control.ApplyPoliciesReply:
-        if len(named := {policy.meta.tenant for policy in request.policies}) == 1:
-            call = call.in_tenant(named.pop())
+        if len(tenants := {policy.meta.tenant for policy in request.policies}) == 1:
+            call = call.in_tenant(tenants.pop())
         for policy in request.policies:
             policy.meta.tenant = policy.meta.tenant or call.tenant
         if request.plan_only:
@@ -47,21 +47,21 @@ class ControlPolicies:
         silent: list[str] = []
         if request.counts:
             replies: list[ReadPolicyCountsReply] = []
-            await ask_each(list(store.table(objects.Node)), lambda node: self._ask(call, node, replies, silent))
+            await ask_each(list(store.table(objects.Node)), lambda node: self._read_counts(call, node, replies, silent))
             add_counts(store, views, replies)
         return control.ListPoliciesReply(policies=views, silent=sorted(silent))
 
-    async def _ask(
+    async def _read_counts(
         self, call: Call, node: objects.Node, replies: list[ReadPolicyCountsReply], silent: list[str]
     ) -> None:
         try:
             if node.meta.id == call.identity.node_id:
-                replies.append(await self._own.read_policy_counts())
+                replies.append(await self._local_doctor.read_policy_counts())
                 return
             if node.state == objects.NODE_STATE_DOWN:
                 silent.append(node.meta.name)
                 return
-            asked = call.host(node).ReadPolicyCounts(ReadPolicyCountsRequest(), timeout=HOST_S_MAX)
-            replies.append(await answered(asked))  # type: ignore[arg-type]
+            rpc = call.host(node).ReadPolicyCounts(ReadPolicyCountsRequest(), timeout=HOST_S_MAX)
+            replies.append(await answered(rpc))  # type: ignore[arg-type]
         except (grpc.aio.AioRpcError, Refused):
             silent.append(node.meta.name)

@@ -1,5 +1,7 @@
-"""Implements the control API's check of the files beside a Compose file: which ones the cluster lacks, and which
-ones the app has changed in volumes that are updated from them."""
+"""Implements the control API's check of the files beside a Compose file.
+
+It finds the files that the cluster lacks, and those that the app has changed in volumes that are updated from them.
+"""
 
 from __future__ import annotations
 
@@ -47,9 +49,9 @@ class ControlProjectFiles:
         request = shipped.CompareVolumeRequest(volume_id=volume.meta.id, tree=tree)
         try:
             stub = call.host(call.node(volume.node_id))
-            found: shipped.VolumeDifferences = await answered(stub.CompareVolume(request, timeout=COMPARE_S_MAX))  # type: ignore[arg-type]
+            differences: shipped.VolumeDifferences = await answered(stub.CompareVolume(request, timeout=COMPARE_S_MAX))  # type: ignore[arg-type]
         except Refused as refused:
             return shipped.VolumeDifferences(problem=refused.message)
         except grpc.aio.AioRpcError as error:
             return shipped.VolumeDifferences(problem=error.details() or error.code().name)
-        return found
+        return differences

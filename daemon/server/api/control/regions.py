@@ -27,8 +27,8 @@ from raft.schema import without_secrets
 from raft.store import Store
 from raft.view import unfiltered
 
-CONFIRM_S_MAX = 12.0  # until the inviting region has answered
-CALL_BACK_S_MAX = 6.0  # until it has reached this one
+CONFIRM_S_MAX = 12.0  # wait for the inviting region to confirm the pairing
+CALL_BACK_S_MAX = 6.0  # wait for that region to call this one back
 
 _ASK_AGAIN = "ask for a new one from `fairway region invite`"
 _TOKEN_PROBLEMS = {
@@ -47,9 +47,9 @@ class ControlRegions:
     async def join_region(self, request: api.JoinRegionRequest, call: Call) -> api.RegionReply:
         ticket = pairing.read_token(request.token)
         store = await call.current_store()
-        begun = store.table(Region).unique("cluster", ticket.cluster_id)
-        if begun and begun.state == Region.STATE_PAIRING and tickets_of(call.identity, begun).ticket == ticket:
-            reply = api.RegionReply(region=begun, own_name=cluster_of(store).region)
+        existing = store.table(Region).unique("cluster", ticket.cluster_id)
+        if existing and existing.state == Region.STATE_PAIRING and tickets_of(call.identity, existing).ticket == ticket:
+            reply = api.RegionReply(region=existing, own_name=cluster_of(store).region)
         else:
             reply = await self._begin(ticket, request.terms, call)
         region_id = reply.region.meta.id
@@ -77,22 +77,22 @@ class ControlRegions:
 
     async def _begin(self, ticket: Ticket, terms: api.PairingTerms, call: Call) -> api.RegionReply:
         """Starts a pairing. Stores nothing, and leaves the token unused, if this region would refuse it."""
-        own = RegionTickets(ticket=ticket, key_pem=key_for(call.identity, ticket))
+        tickets = RegionTickets(ticket=ticket, key_pem=key_for(call.identity, ticket))
         seal = partial(seal_tickets, call.identity)
 
         def plan(draft: Draft) -> api.RegionReply:
-            return pairing.plan_join(draft, own, terms, call.actor, seal)
+            return pairing.plan_join(draft, tickets, terms, call.actor, seal)
 
         region = plan(Draft(call.store, clock.unix_ms(), str)).region
         region.meta.id = ""  # it is not stored
         try:
-            await self._exchange.links.connect(region, own)
+            await self._exchange.links.connect(region, tickets)
         except Refused as refused:
             if refused.kind is not Kind.DENIED:
                 problem = f"cannot reach {ticket.region} at {refused.message}. Its API port and join port must be open"
                 raise Refused(f"{problem} to this region's voters", Kind.NOT_POSSIBLE) from None
-            used = f"the token was used by another cluster; look at `fairway region ls` in {ticket.region}"
-            raise Refused(_TOKEN_PROBLEMS.get(refused.code, used), Kind.NOT_POSSIBLE) from None
+            token_used = f"the token was used by another cluster; look at `fairway region ls` in {ticket.region}"
+            raise Refused(_TOKEN_PROBLEMS.get(refused.code, token_used), Kind.NOT_POSSIBLE) from None
         return await call.commit(plan)
 
     async def update_region(self, request: api.UpdateRegionRequest, call: Call) -> api.RegionReply:

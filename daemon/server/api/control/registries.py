@@ -27,16 +27,16 @@ class ControlRegistries:
             return registries.plan_update(draft, call.tenant, request, sealed)
 
         if sealed or request.credential_helper:
-            tried = await call.dry_run(plan)  # refuses before a helper runs as root
-            tried.sealed_password = sealed
-            await self._pulls.check(importer_of(call.access), tried)
+            candidate = await call.dry_run(plan)  # refuses before a helper runs as root
+            candidate.sealed_password = sealed
+            await self._pulls.check(importer_of(call.access), candidate)
         registry = await call.commit(plan)
         return control.UpdateRegistryReply(registry=registry)
 
     async def list_registries(self, _request: control.ListRegistriesRequest, call: Call) -> control.ListRegistriesReply:
         store = await call.current_store()
-        found = sorted(store.table(objects.Registry), key=lambda registry: registry.meta.name)
-        return control.ListRegistriesReply(registries=[without_secrets(registry) for registry in found])
+        stored = sorted(store.table(objects.Registry), key=lambda registry: registry.meta.name)
+        return control.ListRegistriesReply(registries=[without_secrets(registry) for registry in stored])
 
     async def remove_registry(self, request: control.RemoveRegistryRequest, call: Call) -> control.RemoveRegistryReply:
         await call.commit(lambda draft: registries.plan_removal(draft, call.tenant, request.registry))

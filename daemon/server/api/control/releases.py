@@ -41,19 +41,19 @@ class ControlReleases:
         return reply
 
     async def roll_back_app(self, request: releases.RollBackAppRequest, call: Call) -> control.DeployAppReply:
-        asked = Rollback(request.to_release, request.run_jobs, call.actor, request.newest_secrets)
+        rollback = Rollback(request.to_release, request.run_jobs, call.actor, request.newest_secrets)
 
         def plan(draft: Draft) -> tuple[control.PlanAppReply, objects.App]:
             app = _find_app(draft.store, request.app, "rollback")
             cipher = variable_cipher(draft.store, call.identity)
-            if call.has_committed(request.request_id) or _is_taken_back(draft.store, app, request.failed_release):
+            if call.has_committed(request.request_id) or _is_rolled_back(draft.store, app, request.failed_release):
                 warnings = find_release(draft.store, app).warnings
                 return control.PlanAppReply(
                     services_skipped=_skipped_services(draft.store, app), warnings=warnings
                 ), app
             if request.failed_release:
-                return plan_failure(draft, app, request.failure, asked, cipher)
-            return plan_rollback(draft, app, asked, cipher)
+                return plan_failure(draft, app, request.failure, rollback, cipher)
+            return plan_rollback(draft, app, rollback, cipher)
 
         async with validation_lock(call.store, call.tenant):
             (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
@@ -64,7 +64,7 @@ class ControlReleases:
 
 
 def _find_app(store: Store, name: str, command: str) -> objects.App:
-    """Raises Refused, with the command for one service if that is what has the name."""
+    """Returns the app with this name. Raises Refused, which suggests the service command if a service has the name."""
     try:
         return find_app(store, name)
     except Refused as refused:
@@ -81,7 +81,7 @@ def urls_of(store: Store, app: objects.App) -> list[str]:
     return [service_url.url for service_url in Urls(store).of(services_of(store, app).values())]
 
 
-def _is_taken_back(store: Store, app: objects.App, failed: int) -> bool:
+def _is_rolled_back(store: Store, app: objects.App, failed: int) -> bool:
     """Returns whether a failed release is named and was rolled back. Raises Refused if a deploy followed."""
     if failed in (0, app.release):
         return False

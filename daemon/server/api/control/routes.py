@@ -53,20 +53,20 @@ class ControlRoutes:
             raise Refused(f"at most {LOG_LINES_MAX} lines can be read")
         reply = http.ReadTrafficReply()
         names = _names(call)
-        for_hosts = names.for_hosts(request)
+        host_request = names.for_hosts(request)
         sums: dict[tuple[str, ...], http.RouteTraffic] = {}
         lines: list[tuple[str, str]] = []
 
         async def ask(node: objects.Node) -> None:
             try:
-                asked = call.host(call.node(node.meta.id)).ReadTraffic(for_hosts, timeout=HOST_S_MAX)
-                told: http.ReadTrafficReply = await answered(asked)  # type: ignore[arg-type]
-                timed = list(filter(None, map(names.line, told.log)))
+                rpc = call.host(call.node(node.meta.id)).ReadTraffic(host_request, timeout=HOST_S_MAX)
+                host_reply: http.ReadTrafficReply = await answered(rpc)  # type: ignore[arg-type]
+                host_lines = list(filter(None, map(names.line, host_reply.log)))
             except (grpc.aio.AioRpcError, ConnectionError, Refused, ValueError, KeyError):
                 reply.silent.append(node.meta.name)
                 return
-            lines[:] = sorted(lines + timed)[-request.log_lines :]
-            for flow in filter(None, map(names.flow, told.routes)):
+            lines[:] = sorted(lines + host_lines)[-request.log_lines :]
+            for flow in filter(None, map(names.flow, host_reply.routes)):
                 if (total := sums.setdefault((flow.service, flow.route, flow.caller), flow)) is not flow:
                     total.requests_per_second += flow.requests_per_second
                     total.errors_per_second += flow.errors_per_second

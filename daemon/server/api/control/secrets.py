@@ -17,14 +17,14 @@ GENERATED_BYTES = 16  # as 32 hexadecimal digits, which need no quoting in URLs,
 
 def prepared_files(app: control.AppSpec, identity: Identity) -> list[objects.TaskFile]:
     """Returns the secrets and configs that an app defines, checked and ready to store. Raises Refused."""
-    found = []
+    files = []
     for file in app.files:
         content = secrets.token_hex(GENERATED_BYTES).encode() if file.generate else file.content
         check_file(file.kind, file.name, content)
-        found.append(_prepare_file(identity, file.kind, app.tenant, file.name, content))
-        found[-1].generated = file.generate
-        found[-1].meta.labels.update(file.labels)
-    return found
+        files.append(_prepare_file(identity, file.kind, app.tenant, file.name, content))
+        files[-1].generated = file.generate
+        files[-1].meta.labels.update(file.labels)
+    return files
 
 
 class ControlFiles:

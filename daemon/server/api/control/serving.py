@@ -53,7 +53,7 @@ class ControlServing:
             revision = store.revision
             await _wait(lambda: leading.sessions.ask_to_confirm(revision))
             await _wait(lambda: not leading.sessions.awaits_confirmation(revision))
-        if faults():  # they may be those of the version before
+        if faults():  # the faults may be left over from the previous version
             await _wait(lambda: leading.orchestrator.has_finished(revision) or not faults())
         confirmed = leading.sessions.confirmed(revision)
         return check_app_serving(store, services, faults(), confirmed)

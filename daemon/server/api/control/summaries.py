@@ -29,7 +29,7 @@ from proto.summaries_pb2 import SummaryPage
 from proto.summaries_pb2 import SummaryQuery as Query
 
 QUERIES_MAX = 8
-CHANGES_MAX = 150  # events; one deploy makes a dozen
+CHANGES_MAX = 150  # events in the overview; one deploy makes a dozen
 CHANGES_AGE_MS = 3_600_000
 REPLY_INTERVAL_S_MIN = 0.5
 REST_FACTOR = 4  # after a poll, a watch sleeps this many times as long; busy watches slow each other down
@@ -112,10 +112,10 @@ class ControlSummaries:
         overview = await overview_of(lists)
         access = call.access_now()
         await self._events.catch_up()
-        wanted = EventFilter(since_unix_ms=clock.unix_ms() - CHANGES_AGE_MS, notable=True)
-        found, rest = await newest_events(self._events, lists.store, access, wanted, CHANGES_MAX)
-        overview.changes.extend(event for _, event in found)
-        overview.more_changes = rest is not None
+        event_filter = EventFilter(since_unix_ms=clock.unix_ms() - CHANGES_AGE_MS, notable=True)
+        events, next_position = await newest_events(self._events, lists.store, access, event_filter, CHANGES_MAX)
+        overview.changes.extend(event for _, event in events)
+        overview.more_changes = next_position is not None
         return overview
 
 
@@ -131,11 +131,11 @@ class _SentState:
         self._pages[position] = page
         if page == before:
             return None
-        known = {row.key: row for row in before.rows} if before is not None else {}
-        rows = [row for row in page.rows if known.pop(row.key, None) != row]
+        old_rows = {row.key: row for row in before.rows} if before is not None else {}
+        rows = [row for row in page.rows if old_rows.pop(row.key, None) != row]
         total = page.total if page.HasField("total") else None
         return summaries.PageChange(
-            query=position, reset=before is None, rows=rows, removed=list(known), next=page.next, total=total
+            query=position, reset=before is None, rows=rows, removed=list(old_rows), next=page.next, total=total
         )
 
 

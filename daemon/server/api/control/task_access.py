@@ -91,8 +91,8 @@ class ControlTaskAccess:
 
         await ask_each(running, signal)
         if failures:
-            got = f"; {len(reply.tasks)} others got it" if reply.tasks else ""
-            raise Refused("; ".join(sorted(failures)[:10]) + got, Kind.NOT_POSSIBLE)
+            partial_note = f"; {len(reply.tasks)} others got it" if reply.tasks else ""
+            raise Refused("; ".join(sorted(failures)[:10]) + partial_note, Kind.NOT_POSSIBLE)
         reply.tasks.sort()
         return reply
 
@@ -101,9 +101,9 @@ class ControlTaskAccess:
 
     async def read_usage(self, request: control.ReadUsageRequest, call: Call) -> control.ReadUsageReply:
         store = call.store
-        found = [task for task in _tasks_of(store, request.targets) if _is_running(task)]
+        running = [task for task in _tasks_of(store, request.targets) if _is_running(task)]
         by_node: dict[str, dict[str, objects.Task]] = {}
-        for task in found:
+        for task in running:
             by_node.setdefault(task.node_id, {})[task.meta.id] = task
         reply = control.ReadUsageReply()
 
@@ -128,7 +128,7 @@ class ControlTaskAccess:
                 reply.tasks.append(usage)
 
         await ask_each(list(by_node), ask_host)
-        order = {task.meta.id: (task.app, task.service, task.slot, task.meta.id) for task in found}
+        order = {task.meta.id: (task.app, task.service, task.slot, task.meta.id) for task in running}
         reply.tasks.sort(key=lambda usage: order[usage.task_id])
         return reply
 
@@ -166,12 +166,12 @@ class ControlTaskAccess:
         first.start.task_id = task.meta.id
         first.start.address = task.address
 
-        async def named(output: control.ForwardOutput) -> None:
+        async def send_with_name(output: control.ForwardOutput) -> None:
             if output.HasField("connected"):
                 output.connected = f"{task.app}/{task.meta.name}"
             await send(output)
 
-        await call.forward_to(task.node_id, "Forward", with_first(first, receive), named)
+        await call.forward_to(task.node_id, "Forward", with_first(first, receive), send_with_name)
 
 
 def _running_task(store: Store, target: str) -> objects.Task:
@@ -197,27 +197,27 @@ def stop_message(task: objects.Task, service: objects.Service | None, now_unix_m
     if restart is None:
         return f"{summary}; {no_restart}"
     wait_ms = max(restart.not_before_unix_ms - now_unix_ms, 0)
-    soon = f" in {duration_text(wait_ms)}" if wait_ms else ""
+    delay = f" in {duration_text(wait_ms)}" if wait_ms else ""
     if is_job(service.spec):
         stop_hint = f"`fairway cancel {task.app}/{task.service}` ends the run"
     else:
         stop_hint = f"`fairway service stop {task.app}/{task.service}` stops the service"
-    return f"{summary}; by its restart policy another one follows{soon} ({stop_hint})"
+    return f"{summary}; by its restart policy another one follows{delay} ({stop_hint})"
 
 
 def _tasks_of(store: Store, targets: Sequence[str]) -> list[objects.Task]:
     """Returns the distinct tasks of the named apps, services and tasks, or all if none is named. Raises Refused."""
     if not targets:
         return list(store.table(objects.Task))
-    found: dict[str, objects.Task] = {}
+    tasks_by_id: dict[str, objects.Task] = {}
     apps = {app.meta.name for app in store.table(objects.App)}
     for target in targets:
         if target in apps:
             tasks = [task for task in store.table(objects.Task) if task.app == target]
         else:
             tasks = lookup.find_tasks(store, target)
-        found.update((task.meta.id, task) for task in tasks)
-    return list(found.values())
+        tasks_by_id.update((task.meta.id, task) for task in tasks)
+    return list(tasks_by_id.values())
 
 
 def _is_running(task: objects.Task) -> bool:

@@ -38,8 +38,8 @@ class ControlTasks:
     """Serves logs and exec on any voter, and the other methods on the leader."""
 
     async def list_tasks(self, request: control.ListTasksRequest, call: Call) -> control.ListTasksReply:
-        answer = views.page_of_tasks if views.is_paged(request) else views.list_tasks
-        reply = answer(await call.current_store(), request)
+        list_function = views.page_of_tasks if views.is_paged(request) else views.list_tasks
+        reply = list_function(await call.current_store(), request)
         fill_specs(reply.tasks)
         return reply
 
@@ -54,7 +54,7 @@ class ControlTasks:
         store = await call.current_store()
         if request.limit or request.after:
             raise Refused("a watch has no pages: leave out `limit` and `after`")
-        before: control.ListTasksReply | None = None
+        last_reply: control.ListTasksReply | None = None
         async with unfiltered(store).watch() as batches:
             while True:
                 batches.take()
@@ -62,13 +62,13 @@ class ControlTasks:
                 call.leading()
                 reply = views.list_tasks(store, request)
                 reply.ClearField("revision")
-                if reply != before:
-                    known = before if request.changes_only else None
-                    sent = deepcopy(reply) if known is None else changes_between(known, reply)
-                    before = reply
-                    sent.revision = revision
-                    fill_specs(sent.tasks)
-                    await send(sent)
+                if reply != last_reply:
+                    baseline = last_reply if request.changes_only else None
+                    update = deepcopy(reply) if baseline is None else changes_between(baseline, reply)
+                    last_reply = reply
+                    update.revision = revision
+                    fill_specs(update.tasks)
+                    await send(update)
                 await trio.sleep(WATCH_INTERVAL_S_MIN)
                 node_ids = {node.meta.id for node in reply.nodes}
                 with trio.move_on_after(FOLLOW_POLL_S):

@@ -77,10 +77,10 @@ async def _wait_removed(call: Call, ids: Sequence[str]) -> None:
     removals = {entry_id.partition("-")[0] for entry_id in ids}
 
     def is_done() -> bool:
-        going = (volume for volume in store.table(Volume).by("removing", True) if not in_trash(volume))
+        leaving = (volume for volume in store.table(Volume).by("removing", True) if not in_trash(volume))
         apps = ((app.meta.tenant, app.meta.name) for app in store.table(App) if removal_of(app) in removals)
         services = (service for app in apps for service in store.table(Service).by("app", app))
-        is_pending = any(volume.trash.id and volume.trash.id.partition("-")[0] in removals for volume in going)
+        is_pending = any(volume.trash.id and volume.trash.id.partition("-")[0] in removals for volume in leaving)
         return not is_pending and not any(service.removing for service in services)
 
     if not await _wait(is_done):

@@ -65,21 +65,21 @@ def without_history(service: objects.Service) -> objects.Service:
     """Returns the service without its earlier revisions, which can be many times its size."""
     if not service.revisions:
         return service
-    found = deepcopy(service)
-    found.ClearField("revisions")
-    return found
+    trimmed = deepcopy(service)
+    trimmed.ClearField("revisions")
+    return trimmed
 
 
 def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
     """Returns the requested tasks and services, oldest slot first. A task may be named in place of a service. The
     tasks are as stored, without specs; see daemon/server/api/task_replies.py."""
     services, tasks = _select_tasks(store, request)
-    found = sorted(tasks, key=task_order)
+    sorted_tasks = sorted(tasks, key=task_order)
     return control.ListTasksReply(
-        tasks=found,
+        tasks=sorted_tasks,
         services=[without_history(service) for service in services],
         revision=store.revision,
-        nodes=_nodes_of(store, found),
+        nodes=_nodes_of(store, sorted_tasks),
         faults=_faults(store, request, services),
     )
 
@@ -118,8 +118,8 @@ def page_of_nodes(store: Store, request: control.ListNodesRequest) -> tuple[list
 
 def _page(rows: Iterable[M], limit: int) -> tuple[list[M], bool]:
     """Returns up to `limit` rows (all if it is 0), and whether more follow."""
-    found = list(islice(rows, limit + 1 if limit else None))
-    return found[: limit or None], len(found) > limit > 0
+    first_rows = list(islice(rows, limit + 1 if limit else None))
+    return first_rows[: limit or None], len(first_rows) > limit > 0
 
 
 def _id(task: objects.Task) -> str:
@@ -145,7 +145,7 @@ def _nodes_of(store: Store, tasks: Iterable[objects.Task]) -> list[objects.Node]
 def _select_tasks(
     store: Store, request: control.ListTasksRequest
 ) -> tuple[list[objects.Service], Iterable[objects.Task]]:
-    services, named = _asked_for(store, request)
+    services, task_ids = _requested_services(store, request)
     by_app = bool(request.app or request.service)
     ids = {service.meta.id for service in services if by_app}
     node_id = lookup.find_node(store, request.node).meta.id if request.node else ""
@@ -155,7 +155,7 @@ def _select_tasks(
         if (not by_app or task.service_id in ids or (not request.service and task.app == request.app))
         and (not node_id or task.node_id == node_id)
         and (request.all or not is_history(task))
-        and (named is None or task.meta.id in named)
+        and (task_ids is None or task.meta.id in task_ids)
     )
 
 
@@ -176,7 +176,9 @@ def _candidates(
     return table.after(_id, request.after) if is_paged(request) else table
 
 
-def _asked_for(store: Store, request: control.ListTasksRequest) -> tuple[list[objects.Service], set[str] | None]:
+def _requested_services(
+    store: Store, request: control.ListTasksRequest
+) -> tuple[list[objects.Service], set[str] | None]:
     """Returns the requested services, and the task ids if single tasks were named. Raises Refused."""
     if not (request.service or request.app):
         return list(store.table(objects.Service)), None
@@ -211,8 +213,8 @@ def wanted_and_running(tasks: Iterable[objects.Task], services: Iterable[objects
             by_service.setdefault(task.service_id, []).append(task)
     wanted = running = 0
     for service in services:
-        its = by_service.get(service.meta.id, [])
-        wanted += desired_running_count(service, its)
+        service_tasks = by_service.get(service.meta.id, [])
+        wanted += desired_running_count(service, service_tasks)
         if not is_job(service.spec):
-            running += sum(task.status.state == objects.TASK_STATE_RUNNING for task in its)
+            running += sum(task.status.state == objects.TASK_STATE_RUNNING for task in service_tasks)
     return wanted, running

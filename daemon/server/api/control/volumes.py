@@ -36,14 +36,14 @@ class ControlVolumes:
         await wait_released(call, f"{first.start.app}/{first.start.volume}".lstrip("/"))
         volume = await call.commit(lambda draft: plan_import(draft, first.start, call.tenant))
         await call.audit(volume)
-        passed = messages.ImportVolumeRequest()
-        passed.start.app = volume.app
-        passed.start.volume = volume.meta.name
-        passed.start.volume_id = volume.meta.id
-        passed.start.replace = first.start.replace
-        passed.start.archive_bytes = first.start.archive_bytes
+        host_request = messages.ImportVolumeRequest()
+        host_request.start.app = volume.app
+        host_request.start.volume = volume.meta.name
+        host_request.start.volume_id = volume.meta.id
+        host_request.start.replace = first.start.replace
+        host_request.start.archive_bytes = first.start.archive_bytes
         reply: messages.ImportVolumeReply = await call.forward_to(
-            volume.node_id, "ImportVolume", with_first(passed, receive)
+            volume.node_id, "ImportVolume", with_first(host_request, receive)
         )
         if volume.backup_status.awaited or volume.backup_status.loading:
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
@@ -55,9 +55,9 @@ class ControlVolumes:
     async def export_volume(self, request: storage.ExportVolumeRequest, call: Call, send: Send) -> None:
         from daemon.workloads.commands.volumes import plan_export
 
-        node_id, asked = plan_export(await call.current_store(), request)
+        node_id, host_request = plan_export(await call.current_store(), request)
         await call.audit(lookup.find_volume(call.store, request.volume))
-        await call.forward_to(node_id, "ExportVolume", asked, send)
+        await call.forward_to(node_id, "ExportVolume", host_request, send)
 
     async def change_volume(self, request: storage.ChangeVolumeRequest, call: Call) -> storage.ChangeVolumeReply:
         from daemon.workloads.commands.volumes import plan_change
@@ -83,8 +83,8 @@ class ControlVolumes:
         return storage.ExplainVolumeReply(lines=explain(store, request.volume, clock.unix_ms()))
 
 
-async def wait_released(call: Call, named: str) -> None:
+async def wait_released(call: Call, volume_name: str) -> None:
     """Waits for a volume's tasks to stop, which `scale` does not. The plan reports an unknown or still used volume."""
     with trio.move_on_after(RELEASE_S_MAX), contextlib.suppress(Refused):
-        while is_being_released(call.store, lookup.find_volume(call.store, named)):  # noqa: ASYNC110 for seconds
+        while is_being_released(call.store, lookup.find_volume(call.store, volume_name)):  # noqa: ASYNC110 for seconds
             await trio.sleep(POLL_S)

@@ -33,41 +33,49 @@ class ControlWebhooks:
         async with trio.open_nursery() as nursery:
             for webhook in chosen:
                 result = reply.results.add(name=webhook.meta.name, tenant=tenant_of(webhook), type=webhook.type)
-                nursery.start_soon(_try, call, webhook, result)
+                nursery.start_soon(_send_test_alert, call, webhook, result)
         return reply
 
 
 def _webhooks_to_test(call: Call, names: list[str]) -> list[Webhook]:
-    """Returns the webhooks to test. Heartbeat ones must be named, as a request reports all is well. Raises Refused."""
-    known = sorted(call.store.table(Webhook), key=lambda webhook: (webhook.meta.name, webhook.meta.tenant))
+    """Returns the webhooks to test. Raises Refused.
+
+    Heartbeat webhooks are tested only by name, since any request tells their receiver that all is well.
+    """
+    webhooks = sorted(call.store.table(Webhook), key=lambda webhook: (webhook.meta.name, webhook.meta.tenant))
     for name in names:
-        if not any(name in (webhook.meta.name, webhook.meta.id) for webhook in known):
+        if not any(name in (webhook.meta.name, webhook.meta.id) for webhook in webhooks):
             raise Refused(f"there is no webhook {name!r}; `fairway webhook ls` lists them", Kind.NOT_FOUND)
     if names:
-        return [webhook for webhook in known if webhook.meta.name in names or webhook.meta.id in names]
-    own = [webhook for webhook in known if gets_alerts(webhook) and (call.access.rights.is_admin or webhook.confined)]
-    own = [webhook for webhook in own if not webhook.confined or tenant_of(webhook) == call.tenant]
-    if not own:
+        return [webhook for webhook in webhooks if webhook.meta.name in names or webhook.meta.id in names]
+    eligible = [
+        webhook for webhook in webhooks if gets_alerts(webhook) and (call.access.rights.is_admin or webhook.confined)
+    ]
+    eligible = [webhook for webhook in eligible if not webhook.confined or tenant_of(webhook) == call.tenant]
+    if not eligible:
         raise Refused(
             "no webhook gets alerts; add one, as in `fairway webhook create team --type slack --url URL`",
             Kind.NOT_FOUND,
         )
-    return own
+    return eligible
 
 
-async def _try(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksReply.Result) -> None:
+async def _send_test_alert(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksReply.Result) -> None:
     """Sends a test alert. Receivers that track state also get its resolution, or an incident would stay open."""
     now_unix_ms = clock.unix_ms()
     alert = Alert(state=Alert.STATE_FIRING, since_unix_ms=now_unix_ms, fired_unix_ms=now_unix_ms, app=webhook.only_app)
     alert.meta.id = new_id()
     alert.meta.name = "test"
-    alert.subject_kind, alert.subject, alert.group = "webhook", webhook.meta.name, alert.meta.id
+    alert.subject_kind = "webhook"
+    alert.subject = webhook.meta.name
+    alert.group = alert.meta.id
     alert.reason = f"{call.actor} ran `fairway alert test`; nothing is wrong"
     answer = await deliver(call, webhook, Message(firing=[alert]))
     if not answer.problem and webhook.type in _FOLLOW_STATES:
-        ended = deepcopy(alert)
-        ended.state, ended.resolved_unix_ms = Alert.STATE_RESOLVED, clock.unix_ms()
-        answer = await deliver(call, webhook, Message(resolved=[ended]))
+        resolved = deepcopy(alert)
+        resolved.state = Alert.STATE_RESOLVED
+        resolved.resolved_unix_ms = clock.unix_ms()
+        answer = await deliver(call, webhook, Message(resolved=[resolved]))
     result.delivered = not answer.problem
     result.answer = ": ".join(filter(None, (answer.problem or answer.status, answer.said)))
     await record_outcome(call, webhook, answer.problem)

@@ -16,10 +16,10 @@ class EventsApi:
         if self._archive is None:
             raise Refused("this host is not a voter", Kind.NOT_POSSIBLE)
         reply = ReadEventsReply()
-        if found := await self._archive.newest_of(
+        if result := await self._archive.newest_of(
             [(revision_range.after, revision_range.until) for revision_range in request.wanted]
         ):
-            (reply.covered.after, reply.covered.until), events = found
+            (reply.covered.after, reply.covered.until), events = result
             for (_, position), event in events:
                 reply.events.add(position=position, event=event)
         return reply

@@ -86,8 +86,8 @@ class MembershipApi:
         node_id = require_node(caller)
         voter = require_voter(self._voter)
         voter.leading().sessions.require_no_copy(node_id)
-        asked = control.RemoveNodeRequest(node=node_id, force=request.force)
-        return leaving.LeaveReply(message=(await remove_node(voter, asked, caller.actor, leaves=True)).message)
+        remove_request = control.RemoveNodeRequest(node=node_id, force=request.force)
+        return leaving.LeaveReply(message=(await remove_node(voter, remove_request, caller.actor, leaves=True)).message)
 
     async def read_raft(self, _request: host.ReadRaftRequest, caller: Caller) -> host.RaftMember:
         voter = self._voter

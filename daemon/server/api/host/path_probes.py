@@ -1,4 +1,4 @@
-"""Sends and awaits the probes of a path that is not in use yet."""
+"""Sends and awaits the probe packets that test a network path between hosts before it is used."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ class TasksApi:
     async def read_log(self, request: host.ReadLogRequest, caller: Caller, send: Send) -> None:
         task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
         name = task.meta.name if task is not None else request.task_id
-        log = await self._log(request)
+        log = await self._open_log(request)
         if log_search.is_asked(request.search):
             await serve_search(self._searches, log, request, send)
             return
@@ -54,16 +54,16 @@ class TasksApi:
                 chunk = host.LogChunk(task_id=request.task_id, task_name=name)
                 size_bytes = 0
 
-    async def _log(self, request: host.ReadLogRequest) -> LogLines:
+    async def _open_log(self, request: host.ReadLogRequest) -> LogLines:
         """Opens a task's log. A follower waits, as it often arrives before the container or even the task does."""
-        news_by = trio.current_time() + TASK_WAIT_S_MAX
+        deadline_s = trio.current_time() + TASK_WAIT_S_MAX
         while True:
             try:
                 return self._runtime.read_log(request.task_id, follow=request.follow, choice=_choice(request))
             except NotFound as error:
                 task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
-                comes = trio.current_time() < news_by if task is None else not ended(task)
-                if not request.follow or not comes:
+                is_expected = trio.current_time() < deadline_s if task is None else not ended(task)
+                if not request.follow or not is_expected:
                     raise as_refusal(error) from error
             await trio.sleep(LOG_POLL_S)
 
@@ -76,7 +76,7 @@ class TasksApi:
         elif first.start.attach and not self._awaits_attach(first.start.task_id):
             await serve_observer(self._runtime, first.start, receive, send)
         elif first.start.attach:
-            await serve_attach(self._runtime, self._attachments, self._knows, first.start, receive, send)
+            await serve_attach(self._runtime, self._attachments, self._has_task, first.start, receive, send)
         else:
             await serve_exec(self._runtime, first.start, receive, send)
 
@@ -85,7 +85,7 @@ class TasksApi:
         task = next((task for task in self._view.tasks if task.meta.id == task_id), None)
         return task is None or task.spec.container.attached
 
-    def _knows(self, task_id: str) -> bool:
+    def _has_task(self, task_id: str) -> bool:
         return any(task.meta.id == task_id for task in self._view.tasks)
 
 

@@ -59,7 +59,7 @@ class VolumesApi:
 
     async def compare_volume(self, request: shipped.CompareVolumeRequest, caller: Caller) -> shipped.VolumeDifferences:
         try:
-            kept = await self._volumes.compare(request.volume_id, request.tree)
+            conflicts = await self._volumes.compare(request.volume_id, request.tree)
         except (StorageFailure, OSError) as error:
             raise Refused(f"the volume cannot be read: {error}", Kind.NOT_POSSIBLE) from error
-        return shipped.VolumeDifferences(kept=kept[:KEPT_TOLD_MAX], kept_count=len(kept))
+        return shipped.VolumeDifferences(kept=conflicts[:KEPT_TOLD_MAX], kept_count=len(conflicts))
