@@ -39,7 +39,11 @@ from daemon.workloads.variables.controller import sealing_loop
 def apps(parts: Parts) -> Iterator[Feature]:
     if parts.voter is not None:
         handlers = ControlApps, ControlJobs, ControlProjectFiles, ControlBudgets, ControlPermissions, ControlStandalone
-        yield Feature(control_handlers=[make() for make in (*handlers, ControlObjects, ControlTenants, ControlServing)])
+        yield Feature(
+            control_handlers=[
+                handler_class() for handler_class in (*handlers, ControlObjects, ControlTenants, ControlServing)
+            ]
+        )
 
 
 def releases(parts: Parts) -> Iterator[Feature]:
@@ -85,14 +89,17 @@ def images(parts: Parts) -> Iterator[Feature]:
 
     blobs = BlobSender(store, config.images.send_bytes_per_second_max, may_read_files)
     yield Feature(host_handlers=[ImagesApi(blobs, parts.images)])
-    if (own := parts.voter_parts) is not None:
-        pulls = own.pulls
-        # A deploy by the command line has pulled already; what else comes may be loaded in the next moment.
+    if (voter_parts := parts.voter_parts) is not None:
+        pulls = voter_parts.pulls
+        # A deploy from the command line has pulled its images already. Any other missing image may be about to be
+        # loaded, so the loop waits a moment.
         wakes = changes_to("services", "images", "registries", "tenants")
         yield Feature(
             starts=[pulls.offers.run],
             leader_loops=lambda leading: [
-                Loop("image pulls", 2, MissingImageController(own.context, pulls).work, wakes=wakes, settle_s=2),
+                Loop(
+                    "image pulls", 2, MissingImageController(voter_parts.context, pulls).work, wakes=wakes, settle_s=2
+                ),
                 Loop("unused images", 0, partial(remove_unused_images, leading.writer, config.garbage.image_keep_days)),
             ],
             control_handlers=[

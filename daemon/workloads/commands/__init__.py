@@ -1,1 +1,1 @@
-"""Implements operators' commands as plans: each edits a draft and returns its result."""
+"""Implements operators' commands as plans: each edits a `Draft` (a pending transaction) and returns its result."""

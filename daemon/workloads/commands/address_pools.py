@@ -39,17 +39,21 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
     for node in store.table(objects.Node):
         if node.network.block and IPv4Network(node.network.block).overlaps(vips):
             raise Refused(f"{vips} contains {node.network.block}, the block of host {node.meta.name}", Kind.CONFLICT)
-    for text, what in _in_use(store, settings):
+    for text, description in _in_use(store, settings):
         if pool := _newly_covering(text, settings, [hosts, vips]):
-            raise Refused(f"{pool} would contain {text}, {what}", Kind.CONFLICT)
-    settings.host_pool, settings.vip_pool = str(hosts), str(vips)
+            raise Refused(f"{pool} would contain {text}, {description}", Kind.CONFLICT)
+    settings.host_pool = str(hosts)
+    settings.vip_pool = str(vips)
     return cluster
 
 
 def plan_grow_pools(
-    draft: Draft, request: GrowPoolsRequest, reached: Mapping[str, Sequence[RoutedNetwork]]
+    draft: Draft, request: GrowPoolsRequest, routes_by_node: Mapping[str, Sequence[RoutedNetwork]]
 ) -> GrowPoolsReply:
-    """Grows the pools. `reached` holds the routed networks of each host that answered, by node id. Raises Refused."""
+    """Grows the pools. Raises Refused.
+
+    `routes_by_node` holds the routed networks of each host that answered, by node id.
+    """
     before = next(iter(draft.store.table(objects.Cluster)))
     after = grown(draft.store, request)
     reply = GrowPoolsReply(network=after.network, host_count_max=block_count(after.network))
@@ -57,20 +61,20 @@ def plan_grow_pools(
         return reply
     pools = [IPv4Network(cidr) for cidr in (after.network.host_pool, after.network.vip_pool)]
     added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
-    unasked: list[str] = []
+    silent_hosts: list[str] = []
     cut_off: dict[str, list[str]] = {}  # host names, by the network's description
     hidden: dict[str, list[str]] = {}
     for node in sorted(draft.store.table(objects.Node), key=lambda node: node.meta.name):
-        if node.meta.id not in reached:
-            unasked.append(node.meta.name)
-        for network in reached.get(node.meta.id, ()):
+        if node.meta.id not in routes_by_node:
+            silent_hosts.append(node.meta.name)
+        for network in routes_by_node.get(node.meta.id, ()):
             if _newly_covering(network.cidr, before.network, added):
                 cut_off.setdefault(network_text(network), []).append(node.meta.name)
             elif any(pool.subnet_of(IPv4Network(network.cidr)) for pool in added):
                 hidden.setdefault(network_text(network), []).append(node.meta.name)
     problems = [f"{names_text(names, 'hosts')} would be cut off from {cidr}" for cidr, names in cut_off.items()]
-    if unasked:
-        problems.append(f"the routes of {names_text(unasked, 'hosts')} are not known, for lack of an answer")
+    if silent_hosts:
+        problems.append(f"the routes of {names_text(silent_hosts, 'hosts')} are not known, for lack of an answer")
     if problems and not request.force:
         raise Refused(f"{'; '.join(problems)}; --force grows the pool all the same", Kind.CONFLICT)
     reply.warnings.extend(problems)
@@ -82,11 +86,11 @@ def plan_grow_pools(
     return reply
 
 
-def _larger_pool(what: str, present: str, wanted: str) -> IPv4Network:
-    before = IPv4Network(present)
-    after = read_pool(what, wanted) if wanted else before
+def _larger_pool(label: str, current_cidr: str, requested_cidr: str) -> IPv4Network:
+    before = IPv4Network(current_cidr)
+    after = read_pool(label, requested_cidr) if requested_cidr else before
     if not before.subnet_of(after):
-        raise Refused(f"the {what} {before} can only grow to a network that contains it, such as {before.supernet()}")
+        raise Refused(f"the {label} {before} can only grow to a network that contains it, such as {before.supernet()}")
     if _is_private(before) and not _is_private(after):
         raise Refused(f"{after} contains public addresses, which no host or task would reach any more")
     return after

@@ -18,7 +18,7 @@ from proto.storage_pb2 import UnusedData
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
 from spec.volumes.trash import undo_command
 
-FIRST_BACKUP_MS = 300_000  # until its service runs again, which a dump needs
+FIRST_BACKUP_MS = 300_000  # delay of the first backup, so that the service runs again, which a dump needs
 
 
 def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
@@ -53,27 +53,29 @@ def _begin_series(draft: Draft, volume: Volume) -> None:
 def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
     unused = [data for host, data in unused_data.all_unused(draft.store) if host.meta.id == node.meta.id]
     unknown = [folder for folder in unused if draft.store.get(Volume, folder.find.volume_id) is None]
-    found = [folder for folder in unused if folder.find.volume_id == volume.meta.id]  # the others were set aside before
-    found = found or [folder for folder in unknown if (folder.app, folder.name) == (volume.app, volume.meta.name)]
-    if not found and (aside := unused_data.set_aside(draft.store).get(volume.meta.id)):
-        raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), aside)))
+    matches = [
+        folder for folder in unused if folder.find.volume_id == volume.meta.id
+    ]  # the others were set aside before
+    matches = matches or [folder for folder in unknown if (folder.app, folder.name) == (volume.app, volume.meta.name)]
+    if not matches and (set_aside_data := unused_data.set_aside(draft.store).get(volume.meta.id)):
+        raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), set_aside_data)))
     for entry in entries_of_app(draft.store, volume.meta.tenant, volume.app):
-        if not found and (entry.name, entry.volume.node_id) == (volume.meta.name, node.meta.id):
+        if not matches and (entry.name, entry.volume.node_id) == (volume.meta.name, node.meta.id):
             raise Refused(f"{node.meta.name} has those data in the trash: `{undo_command(entry.id)}`", Kind.NOT_FOUND)
-    if not found:
+    if not matches:
         raise Refused(f"{node.meta.name} has no unused data of volume {full_name(volume)}", Kind.NOT_FOUND)
-    if len(found) > 1:
-        places = unused_data.places_text((node, folder) for folder in found)
+    if len(matches) > 1:
+        places = unused_data.places_text((node, folder) for folder in matches)
         raise _refusal(volume, f"there are several, in {places}; choose one from `fairway trash ls`")
-    return found[0]
+    return matches[0]
 
 
 def _check(draft: Draft, volume: Volume, node: Node, data: UnusedData) -> None:
     driver = driver_of(volume.storage)
     if driver not in (LOCAL, IMAGE) or volume.driver_options or (driver == IMAGE and not data.find.claim):
         raise _refusal(volume, f"it has another driver than {data.path}; use `fairway volume import`")
-    if why := host_refusal(node, volume.meta.tenant):
-        raise _refusal(volume, f"{node.meta.name} is {why}")
+    if reason := host_refusal(node, volume.meta.tenant):
+        raise _refusal(volume, f"{node.meta.name} is {reason}")
     busy = volume.HasField("move") or volume.HasField("restore") or volume.backup_status.HasField("run")
     if busy or clones_of(draft.store, volume):
         raise _refusal(volume, "it is being moved, cloned, backed up or restored")
@@ -95,5 +97,5 @@ def _with_id(draft: Draft, volume: Volume, volume_id: str) -> Volume:
     return draft.create(after)
 
 
-def _refusal(volume: Volume, why: str) -> Refused:
-    return Refused(f"volume {full_name(volume)} cannot adopt the data: {why}", Kind.NOT_POSSIBLE)
+def _refusal(volume: Volume, reason: str) -> Refused:
+    return Refused(f"volume {full_name(volume)} cannot adopt the data: {reason}", Kind.NOT_POSSIBLE)

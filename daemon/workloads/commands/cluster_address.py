@@ -15,7 +15,7 @@ ADDRESSES_MAX = 32  # each runs its own hook
 
 
 def check_new_address(store: Store, new: ClusterAddress) -> None:
-    """Raises Refused if the address is taken or unusable, or the cluster has too many."""
+    """Checks a new address. Raises Refused if it is taken or unusable, or the cluster has too many."""
     store = unfiltered(store)
     if len(store.table(ClusterAddress)) >= ADDRESSES_MAX:
         raise Refused(f"there are {ADDRESSES_MAX} addresses already", Kind.EXHAUSTED)

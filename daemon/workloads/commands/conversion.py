@@ -22,35 +22,39 @@ from spec.volumes.storage import (
 from spec.volumes.trash import in_trash, listed_snapshots
 
 
-def convert(draft: Draft, named: Volume, asked: Storage) -> None:
+def convert(draft: Draft, named_volume: Volume, storage: Storage) -> None:
     """Starts converting a volume and its per-slot volumes. Raises Refused."""
-    if problems := standalone_problems(asked):
+    if problems := standalone_problems(storage):
         raise Refused("; ".join(map(str, problems)))
-    asked = with_explicit_file_system(asked)
+    storage = with_explicit_file_system(storage)
     nodes = {node.meta.id: node for node in draft.store.table(Node)}
-    require_level(draft, asked)
-    beside = draft.store.table(Volume).by("app", (named.meta.tenant, named.app))
-    due = [volume for volume in volume_and_slots(named, beside) if not volume.removing and volume.storage != asked]
-    for volume in due:
-        if why := _why_not(draft, volume, asked, nodes):
-            raise Refused(f"volume {full_name(volume)} cannot be converted: {why}", Kind.NOT_POSSIBLE)
-    for volume in map(draft.edit, due):
+    require_level(draft, storage)
+    app_volumes = draft.store.table(Volume).by("app", (named_volume.meta.tenant, named_volume.app))
+    to_convert = [
+        volume
+        for volume in volume_and_slots(named_volume, app_volumes)
+        if not volume.removing and volume.storage != storage
+    ]
+    for volume in to_convert:
+        if reason := _obstacle(draft, volume, storage, nodes):
+            raise Refused(f"volume {full_name(volume)} cannot be converted: {reason}", Kind.NOT_POSSIBLE)
+    for volume in map(draft.edit, to_convert):
         volume.ClearField("failure")
         if not volume.node_id:
-            change_storage(draft, volume, asked)
+            change_storage(draft, volume, storage)
             continue
         home = nodes[volume.node_id]
-        new = Volume(meta=volume.meta, storage=asked)
-        if message := conversion_obstacle(draft, volume, asked):
+        converted = Volume(meta=volume.meta, storage=storage)
+        if message := conversion_obstacle(draft, volume, storage):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {message}", Kind.NOT_POSSIBLE)
         claims.claim_folder(volume, home)
-        pool = draft.pools.reserve(home, new)
-        volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=asked, pool=pool))
+        pool = draft.pools.reserve(home, converted)
+        volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=storage, pool=pool))
 
 
-def _why_not(draft: Draft, volume: Volume, asked: Storage, nodes: dict[str, Node]) -> str:
-    if not is_convertible(volume.storage) or not is_convertible(asked):
-        kinds = f"{format_driver(volume.storage)} to {format_driver(asked)}"
+def _obstacle(draft: Draft, volume: Volume, storage: Storage, nodes: dict[str, Node]) -> str:
+    if not is_convertible(volume.storage) or not is_convertible(storage):
+        kinds = f"{format_driver(volume.storage)} to {format_driver(storage)}"
         return f"only the drivers {LOCAL} and {IMAGE} can, not {kinds}; export its data and import them"
     if volume.copies:
         return "it has copies; deploy it without `copies` first, and wait until they are removed"

@@ -50,8 +50,8 @@ def rerun_reasons(service: objects.Service, tasks: Iterable[objects.Task]) -> li
         return ["its last run has failed"] if failed and not service.spec.HasField("schedule") else []
     if is_cancelled(service):
         return ["its last run was cancelled"]
-    over = (task for task in tasks if wanted(task) and ended(task) and task.generation == service.generation)
-    given_up = any(not succeeded(task) and next_restart(task, 0) is None for task in over)
+    ended_tasks = (task for task in tasks if wanted(task) and ended(task) and task.generation == service.generation)
+    given_up = any(not succeeded(task) and next_restart(task, 0) is None for task in ended_tasks)
     return ["its last task has failed"] if given_up else []
 
 
@@ -85,18 +85,24 @@ def version_warnings(draft: Draft, service: objects.Service) -> list[str]:
 
 
 def _version_to_run(draft: Draft, service: objects.Service, *, waits: bool = False) -> objects.Service:
-    """Returns the service as it was before its release, until the migrations of that have worked. Raises Refused if
-    it is new, unless its task `waits` for them."""
+    """Returns the version of the service to run: the previous one, until the release's migrations have succeeded.
+
+    Raises Refused if the service is new, unless its task `waits` for them.
+    """
     if not service.transition.HasField("kept_generation"):
         return service
-    stored = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    due = unfinished_migrations({other.meta.name: other for other in stored if is_released(other)}, draft.tasks_of)
-    if (due or service.transition.retiring) and (kept := kept_version(draft.store, service)) is not None:
-        return kept
-    if due and not waits and (is_job(service.spec) or all_dependencies(service)):
+    app_services = draft.store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    migrations = unfinished_migrations(
+        {other.meta.name: other for other in app_services if is_released(other)}, draft.tasks_of
+    )
+    if (migrations or service.transition.retiring) and (
+        previous_version := kept_version(draft.store, service)
+    ) is not None:
+        return previous_version
+    if migrations and not waits and (is_job(service.spec) or all_dependencies(service)):
         raise Refused(
-            f"{service.app}/{service.meta.name} is new, and waits for the migration {min(due)}; to run the new code "
-            f"anyway, use `fairway run {service.app}/{min(due)} -- COMMAND`",
+            f"{service.app}/{service.meta.name} is new, and waits for the migration {min(migrations)}; to run the "
+            f"new code anyway, use `fairway run {service.app}/{min(migrations)} -- COMMAND`",
             Kind.NOT_POSSIBLE,
         )
     return service
@@ -116,20 +122,20 @@ def plan_run_once(
     service = _version_to_run(draft, service)
     # No task uses the volumes of a slot that was stopped for filling them, and they may have to be cleaned up.
     tasks = draft.store.table(objects.Task).by("service", service.meta.id)
-    stopped = {task.slot for task in tasks if wanted(task) and is_disk_stopped(task)}
-    if request.slot and request.slot not in stopped:
-        why = f"task {name}.{request.slot} was not stopped for filling a disk"
-        raise Refused(f"{why}: use `fairway exec {name}.{request.slot}`, or name the service", Kind.NOT_POSSIBLE)
-    slot = request.slot or min(stopped, default=0)
+    stopped_slots = {task.slot for task in tasks if wanted(task) and is_disk_stopped(task)}
+    if request.slot and request.slot not in stopped_slots:
+        reason = f"task {name}.{request.slot} was not stopped for filling a disk"
+        raise Refused(f"{reason}: use `fairway exec {name}.{request.slot}`, or name the service", Kind.NOT_POSSIBLE)
+    slot = request.slot or min(stopped_slots, default=0)
     if has_own_volumes(service.spec) and named_volumes(service.spec) and not slot:
         raise Refused(
             f"each task of service {name} has volumes of its own, so there is none for another task: "
             f"use `fairway exec {name}`",
             Kind.NOT_POSSIBLE,
         )
-    once = one_off_service(service, identifier)
-    once.spec.CopyFrom(one_off_spec(spec_of_slot(service.spec, slot)))
-    container = once.spec.container
+    one_off = one_off_service(service, identifier)
+    one_off.spec.CopyFrom(one_off_spec(spec_of_slot(service.spec, slot)))
+    container = one_off.spec.container
     if request.HasField("entrypoint"):
         container.entrypoint.CopyFrom(request.entrypoint)
         container.ClearField("command")
@@ -139,31 +145,32 @@ def plan_run_once(
     if container.sealed_environment:
         raise Refused(f"the variables of {name} cannot be decrypted; deploy its app again", Kind.NOT_POSSIBLE)
     container.environment.update(request.environment)
-    cipher.seal(container, owner_of_variables(once))
+    cipher.seal(container, owner_of_variables(one_off))
     container.user = request.user or container.user
     container.working_dir = request.working_dir or container.working_dir
     if request.attached:
         container.attached = True
         container.tty = request.tty
         container.stdin_open = request.stdin
-    draft.create(once)
+    draft.create(one_off)
     draft.require_feature_level(WORKLOADS_LEVEL)
-    return once
+    return one_off
 
 
 def one_off_service(service: objects.Service, identifier: str) -> objects.Service:
     """Returns a one-off service with the same image and permissions, and no spec yet."""
-    once = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
-    short = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
-    once.meta.id, once.meta.name = identifier, f"{short}{ONCE_SUFFIX}{identifier[-ONCE_CHARACTERS:].lower()}"
-    once.meta.tenant = service.meta.tenant
-    once.meta.format = service.meta.format
-    return once
+    one_off = objects.Service(app=service.app, generation=1, image_digest=service.image_digest)
+    prefix = service.meta.name[: NAME_CHARACTERS_MAX - len(ONCE_SUFFIX) - ONCE_CHARACTERS]
+    one_off.meta.id = identifier
+    one_off.meta.name = f"{prefix}{ONCE_SUFFIX}{identifier[-ONCE_CHARACTERS:].lower()}"
+    one_off.meta.tenant = service.meta.tenant
+    one_off.meta.format = service.meta.format
+    return one_off
 
 
 def one_off_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     """Derives the spec of a one-off task, which is not part of the service and is never retried."""
-    once = objects.ServiceSpec(
+    one_off = objects.ServiceSpec(
         kind=objects.SERVICE_KIND_JOB,
         job=objects.Job(once=True),
         replicas=1,
@@ -176,14 +183,14 @@ def one_off_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
         external_volumes=spec.external_volumes,
         links=spec.links,
     )
-    once.container.CopyFrom(spec.container)
+    one_off.container.CopyFrom(spec.container)
     for name in ("healthcheck", "post_start", "pre_stop"):
-        once.container.ClearField(name)
-    once.container.ClearField("probes")
-    once.container.ClearField("network_shared")
-    once.container.healthcheck.test.append("NONE")
+        one_off.container.ClearField(name)
+    one_off.container.ClearField("probes")
+    one_off.container.ClearField("network_shared")
+    one_off.container.healthcheck.test.append("NONE")
     if spec.HasField("policy"):
-        once.policy.CopyFrom(spec.policy)
+        one_off.policy.CopyFrom(spec.policy)
     if spec.http.HasField("mesh"):
-        once.http.mesh.SetInParent()
-    return once
+        one_off.http.mesh.SetInParent()
+    return one_off

@@ -1,4 +1,4 @@
-"""Runs the hosts' planners of firewall and DNS on an app or on policies, before they are stored. Pure."""
+"""Runs the hosts' firewall and DNS planners on an app or on policies, to reject what hosts could not apply. Pure."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ def sample_network(app: control.AppSpec, values: SafeValues | None = None) -> mo
 
 
 def check_network(app: control.AppSpec) -> None:
-    """Raises Refused, with the path of the key, for what a host could not apply."""
+    """Checks that a host could apply the app's network. Raises Refused with the path of the offending key."""
     values = SafeValues(faults.PLANNER)
     desired = sample_network(app, values)
-    if (found := _first_fault(desired, values.boundary.faults)) is not None:
-        part, error = found
+    if (fault := _first_fault(desired, values.boundary.faults)) is not None:
+        part, error = fault
         rules = _rule_paths(desired, part.owner_id)
-        below = (*_KEYS[faults.POLICY], *rules[part]) if part in rules else _KEYS.get(part.name, ())
-        with refusals_at(("services", part.owner_id, *below)):
+        key_path = (*_KEYS[faults.POLICY], *rules[part]) if part in rules else _KEYS.get(part.name, ())
+        with refusals_at(("services", part.owner_id, *key_path)):
             raise Refused(f"hosts cannot apply service {app.name}/{part.owner_id}: {error}")
 
 
@@ -62,16 +62,16 @@ def check_policies(policies: Mapping[int, objects.Policy]) -> None:
     frontends = []
     for index, stored in policies.items():
         name = str(index)
-        tried = objects.Policy()
-        tried.CopyFrom(stored)
-        tried.meta.id = name
+        candidate = objects.Policy()
+        candidate.CopyFrom(stored)
+        candidate.meta.id = name
         # As the policy of a service it selects nothing else, so the work is linear.
         frontends.append(
-            model.Frontend(name, name, name, stored.meta.tenant, "", (), ("any",), policy=values.policy(tried))
+            model.Frontend(name, name, name, stored.meta.tenant, "", (), ("any",), policy=values.policy(candidate))
         )
     desired = _host_with(frontends)
-    if (found := _first_fault(desired, values.boundary.faults)) is not None:
-        part, error = found
+    if (fault := _first_fault(desired, values.boundary.faults)) is not None:
+        part, error = fault
         with refusals_at(("policies", int(part.owner_id), *_rule_paths(desired, part.owner_id).get(part, ()))):
             raise Refused(f"hosts cannot apply policy {policies[int(part.owner_id)].meta.name}: {error}")
 

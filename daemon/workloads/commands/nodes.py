@@ -79,7 +79,7 @@ def _had_route_keys(store: Store, node: objects.Node) -> bool:
 
 
 def _issues_route_keys(store: Store) -> bool:
-    return any(each.chain_pem or not each.HasField("own") for each in store.table(Certificate))
+    return any(certificate.chain_pem or not certificate.HasField("own") for certificate in store.table(Certificate))
 
 
 def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
@@ -91,7 +91,7 @@ def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
 
 def _activate(node: objects.Node) -> None:
     cordons = cordons_of(node)
-    if cordons and all(each.holder != OPERATORS for each in cordons):
+    if cordons and all(cordon.holder != OPERATORS for cordon in cordons):
         raise Refused(
             f"{node.meta.name} is cordoned for {cordons[0].owner}, which removes that cordon itself. To take it out of "
             f"a maintenance run: `fairway maintenance skip {node.meta.name}`",
@@ -103,7 +103,7 @@ def _activate(node: objects.Node) -> None:
 def _cordon(node: objects.Node, request: control.UpdateNodeRequest, actor: str, now_unix_ms: int) -> None:
     if len(request.reason) > REASON_CHARACTERS_MAX:
         raise Refused(f"a reason has at most {REASON_CHARACTERS_MAX} characters")
-    before = next((each for each in cordons_of(node) if each.holder == OPERATORS), objects.Cordon())
+    before = next((existing for existing in cordons_of(node) if existing.holder == OPERATORS), objects.Cordon())
     cordon = objects.Cordon(
         owner=actor,
         reason=request.reason or before.reason,
@@ -121,8 +121,9 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     store = draft.store
     node = find_node(store, request.node)
     tasks = store.table(objects.Task).by("node", node.meta.id)
-    held = store.table(objects.Volume).by("node", node.meta.id)
-    volumes, set_aside = [each for each in held if not in_trash(each)], [each for each in held if in_trash(each)]
+    node_volumes = store.table(objects.Volume).by("node", node.meta.id)
+    volumes = [volume for volume in node_volumes if not in_trash(volume)]
+    set_aside = [volume for volume in node_volumes if in_trash(volume)]
     images = images_only_on(store, node.meta.id)
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
@@ -134,48 +135,54 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
         draft.delete(lease)
     for task in tasks:
         lose_task(draft, task, f"host {node.meta.name} was removed from the cluster")
-    volumes = [_guarded(each) for each in volumes] if cluster_of(store).strict else volumes
+    volumes = [_guarded(volume) for volume in volumes] if cluster_of(store).strict else volumes
     for volume in volumes:
         after = deepcopy(volume)
-        if not volume.HasField("claim"):  # the others must wait for their leases
+        if not volume.HasField("claim"):  # volumes with a claim must wait until their leases end
             if has_held_data(volume):
                 note_loss(after)
             after.node_id = ""
         if after != store.get(objects.Volume, volume.meta.id):
             draft.update(after)
-    unnamed = [each for each in store.table(objects.Volume) if each.node_id == node.meta.id and not is_named(each)]
-    given_up = [each for each in unnamed if not outlives_host(each)]
+    unnamed = [
+        volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and not is_named(volume)
+    ]
+    given_up = [volume for volume in unnamed if not outlives_host(volume)]
     for volume in given_up:
         draft.delete(volume)
     for image in store.table(objects.Image):
         if node.meta.id in image.node_ids:
-            known = draft.edit(image)
-            known.node_ids.remove(node.meta.id)
+            edited_image = draft.edit(image)
+            edited_image.node_ids.remove(node.meta.id)
     cluster = without_its_route_keys(store, without_permissions_on(cluster_of(store), node.meta.id), node)
     if cluster != cluster_of(store):
         draft.update(cluster)
     draft.delete(node)
     message = f"{node.meta.name} was removed."
-    nodes = {each.meta.id: each for each in store.table(objects.Node)}
-    if taken := [each for each in volumes if _taken_over(Group(draft.scratch(), each, nodes), each)]:
-        message += f" Other hosts take over {_volumes(taken)}."
-    if waiting := [each for each in volumes if each not in taken and is_guarded(each) and has_held_data(each)]:
-        message += f" The tasks of {_volumes(waiting)} wait for `fairway volume restore --all`."
-    if empty := [each for each in volumes if each not in taken and each not in waiting]:
+    nodes = {other.meta.id: other for other in store.table(objects.Node)}
+    if taken_over := [volume for volume in volumes if _taken_over(Group(draft.scratch(), volume, nodes), volume)]:
+        message += f" Other hosts take over {_volumes_text(taken_over)}."
+    if waiting := [
+        volume for volume in volumes if volume not in taken_over and is_guarded(volume) and has_held_data(volume)
+    ]:
+        message += f" The tasks of {_volumes_text(waiting)} wait for `fairway volume restore --all`."
+    if empty := [volume for volume in volumes if volume not in taken_over and volume not in waiting]:
         starts = "they start empty on other hosts" if len(empty) > 1 else "it starts empty on another host"
-        message += f" What it held of {_volumes(empty)} is no longer in the cluster; {starts}."
+        message += f" What it held of {_volumes_text(empty)} is no longer in the cluster; {starts}."
     if waiting or any(map(has_held_data, empty)):
         message += " The data stay on its disks: if it joins again, `fairway volume adopt` brings them back."
     if set_aside:
-        message += f" The old data that a failover had set aside there are given up: {_volumes(set_aside)}."
+        message += f" The old data that a failover had set aside there are given up: {_volumes_text(set_aside)}."
         message += " No task uses those."
-    if names := sorted({whole_entry(each).origin for each in given_up if not (each.removing or each.anonymous.blank)}):
+    if names := sorted(
+        {whole_entry(volume).origin for volume in given_up if not (volume.removing or volume.anonymous.blank)}
+    ):
         message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
     if images:
-        message += f" It had the only copy of {_images(images)}, which you must build, pull or deploy again."
-    routes = (route for each in routed_services(store) for route in each.spec.http.routes)
+        message += f" It had the only copy of {_images_text(images)}, which you must build, pull or deploy again."
+    routes = (route for service in routed_services(store) for route in service.spec.http.routes)
     had_keys = _had_route_keys(store, node)
-    if had_keys and any(each.HasField("tls") or each.basic_auth.name or each.jwt_auth.keys.name for each in routes):
+    if had_keys and any(route.HasField("tls") or route.basic_auth.name or route.jwt_auth.keys.name for route in routes):
         message += " It had the keys of routes: issued certificates are replaced now; rotate your own and passwords."
     if removal_ends_redundancy(store, node):
         message += f" With fewer than three voters, {NOT_REDUNDANT}. To mend that, {add_voter_advice(nodes.values())}."
@@ -198,9 +205,11 @@ def _taken_over(group: Group, volume: objects.Volume) -> bool:
 def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: list[objects.Volume]) -> None:
     name = node.meta.name
     if node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING:
-        why = "is in use; move its tasks away" if tasks else "has no tasks, but can still be given some; prevent that"
+        advice = (
+            "is in use; move its tasks away" if tasks else "has no tasks, but can still be given some; prevent that"
+        )
         raise Refused(
-            f"{name} {why} first with `fairway host drain {name}`, or remove it at once with --force",
+            f"{name} {advice} first with `fairway host drain {name}`, or remove it at once with --force",
             Kind.NOT_POSSIBLE,
         )
     if tasks and node.state != objects.NODE_STATE_DOWN:
@@ -211,7 +220,7 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
         )
     if volumes:
         raise Refused(
-            f"{name} holds the data of {_volumes(volumes)}, which would be lost to the cluster; move them "
+            f"{name} holds the data of {_volumes_text(volumes)}, which would be lost to the cluster; move them "
             "(`fairway volume move`), remove them with their app (`fairway rm APP --volumes`), "
             "or give them up with --force. To repair a damaged host, leave it in the cluster: `fairway status` there "
             "says how",
@@ -222,17 +231,20 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
 def _check_none_set_aside(node: objects.Node, volumes: list[objects.Volume]) -> None:
     if volumes:
         raise Refused(
-            f"{node.meta.name} holds old data that a failover set aside, and that no task uses: {_volumes(volumes)}. "
-            "Save them while the host is up (`fairway volume export`), or give them up with --force",
+            f"{node.meta.name} holds old data that a failover set aside, and that no task uses: "
+            f"{_volumes_text(volumes)}. Save them while the host is up (`fairway volume export`), "
+            "or give them up with --force",
             Kind.NOT_POSSIBLE,
         )
 
 
 def unclaimed_data(store: Store, node: objects.Node) -> list[objects.Volume]:
-    """Returns the host's anonymous volumes and entries of the trash that nobody has asked to remove. Of a host that
-    is down, only those count that it is known to have written to."""
+    """Returns the host's anonymous volumes and trash entries that nobody has asked to remove.
 
-    def counts(volume: objects.Volume) -> bool:
+    If the host is down, only those that are known to hold data count.
+    """
+
+    def is_unclaimed(volume: objects.Volume) -> bool:
         record = volume.trash
         if is_named(volume) or is_evictable(volume) or volume.removing or volume.anonymous.blank:
             return False
@@ -240,7 +252,7 @@ def unclaimed_data(store: Store, node: objects.Node) -> list[objects.Volume]:
         by_update = record.cause == record.CAUSE_LEFT_BEHIND and not record.displaced
         return is_known and not (by_update or record.reviewed or record.foreign)
 
-    return [each for each in store.table(objects.Volume) if each.node_id == node.meta.id and counts(each)]
+    return [volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and is_unclaimed(volume)]
 
 
 def _check_none_unclaimed(store: Store, node: objects.Node) -> None:
@@ -269,23 +281,24 @@ def _check_images_copied(node: objects.Node, images: list[objects.Image]) -> Non
     """Refuses to remove the last holder of an image. From a host that is down, no other can fetch it any more."""
     if images and node.state != objects.NODE_STATE_DOWN:
         raise Refused(
-            f"{node.meta.name} has the only copy of {_images(images)}. Other hosts are still fetching, or have no "
+            f"{node.meta.name} has the only copy of {_images_text(images)}. Other hosts are still fetching, or have no "
             "room (`fairway df`). Try again when one of them has a copy",
             Kind.NOT_POSSIBLE,
         )
 
 
-def _images(images: list[objects.Image]) -> str:
+def _images_text(images: list[objects.Image]) -> str:
     names = {"project files" if is_project_files(image.meta.name) else f"image {image.meta.name}" for image in images}
     return names_text(sorted(names), "images", 10)
 
 
-def _volumes(volumes: list[objects.Volume]) -> str:
+def _volumes_text(volumes: list[objects.Volume]) -> str:
     names = sorted(map(name_in_cluster, volumes))
     return f"volume{'s' * (len(names) > 1)} {names_text(names, 'volumes', len(names))}"
 
 
 def lose_task(draft: Draft, task: objects.Task, why: str) -> None:
+    """Marks a task as lost unless it has ended, and frees its address and leases."""
     after = draft.edit(task)
     if not ended(task):
         mark_lost(after, why)

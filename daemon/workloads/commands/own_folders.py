@@ -18,15 +18,15 @@ def mount_warnings(permission: Permission, config: Config) -> list[str]:
         return []
     path = permission.value
     paths = [path, path.removeprefix("/var") if is_below(path, "/var/run") else path]  # a link to /run
-    found = {
-        str(folder): what
-        for folder, what in (*_folders(config), *_folders(Config()))
+    exposed = {
+        str(folder): content
+        for folder, content in (*_folders(config), *_folders(Config()))
         if any(is_below(str(folder), path) or is_below(path, str(folder)) for path in paths)
     }
-    if not found:
+    if not exposed:
         return []
-    reached = "; ".join(f"{what} ({folder})" for folder, what in found.items())
-    return [f"tasks that mount {path} can reach {reached}. Allow a narrower path unless you trust them like root"]
+    summary = "; ".join(f"{content} ({folder})" for folder, content in exposed.items())
+    return [f"tasks that mount {path} can reach {summary}. Allow a narrower path unless you trust them like root"]
 
 
 def _folders(config: Config) -> list[tuple[Path, str]]:

@@ -48,30 +48,32 @@ _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl
 def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: str = "") -> Permission:
     """Grants a permission and returns it as stored; an existing one is left unchanged. `tenant` is the one that the
     call names. Raises Refused."""
-    wanted = _validated(draft.store, request.permission, request.node, tenant)
-    knowingly = bool(tenant) or (bool(wanted.tenant) and wanted.tenant in Strictness(draft.store))
-    wanted.delegated = knowingly and not wanted.limit and not request.admins_only
+    new_permission = _validated(draft.store, request.permission, request.node, tenant)
+    names_tenant = bool(tenant) or (bool(new_permission.tenant) and new_permission.tenant in Strictness(draft.store))
+    new_permission.delegated = names_tenant and not new_permission.limit and not request.admins_only
     cluster = _cluster(draft.store)
-    same = [permission for permission in cluster.permissions if _identity(permission) == _identity(wanted)]
-    if same and not request.admins_only and same[0].read_only <= wanted.read_only:
-        return same[0]
-    wanted.actor = actor
-    wanted.since_unix_ms = draft.now_unix_ms
-    kept = [permission for permission in cluster.permissions if _identity(permission) != _identity(wanted)]
+    duplicates = [
+        permission for permission in cluster.permissions if _identity(permission) == _identity(new_permission)
+    ]
+    if duplicates and not request.admins_only and duplicates[0].read_only <= new_permission.read_only:
+        return duplicates[0]
+    new_permission.actor = actor
+    new_permission.since_unix_ms = draft.now_unix_ms
+    others = [permission for permission in cluster.permissions if _identity(permission) != _identity(new_permission)]
     if request.admins_only:  # takes back one that was delegated
-        kept = [existing for existing in kept if _identity(existing)[:-1] != _identity(wanted)[:-1]]
-    set_permissions(draft, [*kept, wanted])
+        others = [existing for existing in others if _identity(existing)[:-1] != _identity(new_permission)[:-1]]
+    set_permissions(draft, [*others, new_permission])
     if tenant:
         draft.require_feature_level(ACCESS_LEVEL)
-    return wanted
+    return new_permission
 
 
 def delegation_warnings(permission: Permission) -> list[str]:
     if not permission.delegated:
         return []
-    where = scope_text(permission.tenant, permission.app)
-    root = ", and so is root on the host" if permission.kind == PRIVILEGED else ""
-    return [f"everybody who may deploy or exec in {where} gets this too{root}; --admins-only keeps it from them"]
+    scope = scope_text(permission.tenant, permission.app)
+    root_note = ", and so is root on the host" if permission.kind == PRIVILEGED else ""
+    return [f"everybody who may deploy or exec in {scope} gets this too{root_note}; --admins-only keeps it from them"]
 
 
 def set_permissions(draft: Draft, permissions: list[Permission]) -> None:
@@ -92,23 +94,23 @@ def set_permissions(draft: Draft, permissions: list[Permission]) -> None:
 def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = "") -> control.DisallowReply:
     """Revokes the matching permissions; running tasks continue. Raises Refused (NOT_FOUND) if none matches."""
     store = draft.store
-    wanted = _validated(store, request.permission, request.node, tenant)
+    pattern = _validated(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
     isolated = isolated_tenants(store)
-    leaving = [permission for permission in cluster.permissions if _matches(permission, wanted, isolated)]
-    if not leaving:
-        what = " ".join(filter(None, [KIND_NAMES[wanted.kind], wanted.value]))
+    matches = [permission for permission in cluster.permissions if _matches(permission, pattern, isolated)]
+    if not matches:
+        description = " ".join(filter(None, [KIND_NAMES[pattern.kind], pattern.value]))
         raise Refused(
-            f"there is no permission for {what} with these options; `fairway allow ls` lists permissions",
+            f"there is no permission for {description} with these options; `fairway allow ls` lists permissions",
             Kind.NOT_FOUND,
         )
     names = _names(store)
     removed = [
         PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
-        for permission in leaving
+        for permission in matches
     ]
-    kept = [permission for permission in cluster.permissions if permission not in leaving]
-    set_permissions(draft, kept)
+    remaining = [permission for permission in cluster.permissions if permission not in matches]
+    set_permissions(draft, remaining)
     return control.DisallowReply(removed=removed)
 
 
@@ -123,77 +125,81 @@ def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cl
 def permission_views(store: Store) -> list[PermissionView]:
     """Returns all stored permissions, followed by those from the hosts' own configuration."""
     names = _names(store)
-    found = [
+    views = [
         PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
         for permission in _cluster(store).permissions
     ]
-    found.sort(key=lambda view: (view.permission.kind, view.permission.value, view.permission.app, view.node))
+    views.sort(key=lambda view: (view.permission.kind, view.permission.value, view.permission.app, view.node))
     for node in sorted(store.table(objects.Node), key=lambda node: node.meta.name):
         for permission in _configured_permissions(node.description.permissions):
             permission.node_id = node.meta.id
-            found.append(PermissionView(permission=permission, node=node.meta.name, configured=True))
-    return found
+            views.append(PermissionView(permission=permission, node=node.meta.name, configured=True))
+    return views
 
 
-def _configured_permissions(own: objects.HostPermissions) -> Iterator[Permission]:
-    yield from (Permission(kind=MOUNT, value=path) for path in own.mounts)
-    yield from (Permission(kind=DEVICE, value=path) for path in own.devices)
-    if own.host_network:
+def _configured_permissions(host_permissions: objects.HostPermissions) -> Iterator[Permission]:
+    yield from (Permission(kind=MOUNT, value=path) for path in host_permissions.mounts)
+    yield from (Permission(kind=DEVICE, value=path) for path in host_permissions.devices)
+    if host_permissions.host_network:
         yield Permission(kind=HOST_NETWORK)
 
 
-def _validated(store: Store, asked: Permission, node: str, tenant: str) -> Permission:
+def _validated(store: Store, requested: Permission, node: str, tenant: str) -> Permission:
     """Validates a requested permission and returns it in its stored form."""
-    if asked.kind not in KIND_NAMES:
+    if requested.kind not in KIND_NAMES:
         raise Refused("this host's fairwayd does not know the kind of permission; is it of an older version?")
-    found = Permission(kind=asked.kind, read_only=asked.read_only and asked.kind == MOUNT, limit=asked.limit)
-    if asked.limit and asked.kind not in (*LIMITED, ADDRESS):
-        raise Refused(f"{KIND_NAMES[asked.kind]} always needs a permission, so it needs no limit")
-    if asked.kind in WITH_VALUE and not asked.limit:
-        found.value = _value(asked)
-    if node and asked.kind == ADDRESS:
+    permission = Permission(
+        kind=requested.kind, read_only=requested.read_only and requested.kind == MOUNT, limit=requested.limit
+    )
+    if requested.limit and requested.kind not in (*LIMITED, ADDRESS):
+        raise Refused(f"{KIND_NAMES[requested.kind]} always needs a permission, so it needs no limit")
+    if requested.kind in WITH_VALUE and not requested.limit:
+        permission.value = _value(requested)
+    if node and requested.kind == ADDRESS:
         raise Refused("a floating address moves between hosts: leave out --host")
-    if asked.kind == EXPORT:
+    if requested.kind == EXPORT:
         require_level(store, SITES_LEVEL, "exports")
         if node:
             raise Refused("a service is exported from all hosts or none: leave out --host")
     if node:
-        found.node_id = find_node(store, node).meta.id
-    if asked.service and not asked.app:
+        permission.node_id = find_node(store, node).meta.id
+    if requested.service and not requested.app:
         raise Refused("a service is named without its app: write APP/SERVICE")
-    for name in filter(None, (asked.app, asked.service, asked.tenant)):
+    for name in filter(None, (requested.app, requested.service, requested.tenant)):
         if problem := app_name_problem(name):
             raise Refused(f"{name!r} names no app or service: {problem}")
-    found.app = asked.app
-    found.service = asked.service
+    permission.app = requested.app
+    permission.service = requested.service
     if tenant:
-        found.tenant = find_tenant(store, tenant).meta.name
-    elif asked.app:
-        found.tenant = asked.tenant or DEFAULT_TENANT
-    if asked.kind == ADDRESS and isolated_tenant(store, found.tenant) is not None and not asked.limit:
-        raise Refused(f"an isolated tenant gets addresses with `fairway tenant update {found.tenant} --address CIDR`")
-    return found
+        permission.tenant = find_tenant(store, tenant).meta.name
+    elif requested.app:
+        permission.tenant = requested.tenant or DEFAULT_TENANT
+    if requested.kind == ADDRESS and isolated_tenant(store, permission.tenant) is not None and not requested.limit:
+        raise Refused(
+            f"an isolated tenant gets addresses with `fairway tenant update {permission.tenant} --address CIDR`"
+        )
+    return permission
 
 
-def _value(asked: Permission) -> str:
-    value = asked.value
-    if asked.kind == CAPABILITY:
+def _value(requested: Permission) -> str:
+    value = requested.value
+    if requested.kind == CAPABILITY:
         try:
             return normalise(value).removeprefix("CAP_") or ALL_CAPABILITIES
         except InvalidRequest as error:
             raise Refused(str(error)) from None
-    if asked.kind == ADDRESS:
+    if requested.kind == ADDRESS:
         with contextlib.suppress(ValueError):
             return str(parse_network(value))
         raise Refused(f"{value[:200]!r} must be an address or a range of addresses, like 192.0.2.10 or 192.0.2.8/29")
-    if asked.kind == LOG_RECEIVER:
+    if requested.kind == LOG_RECEIVER:
         if not _RECEIVER.fullmatch(value) or len(value.encode()) > PATH_BYTES_MAX:
             raise Refused(f"{value[:200]!r} must be a socket, port or file of a host: {_RECEIVER_EXAMPLES}")
         return value
     if not _is_path(value) or len(value.encode()) > PATH_BYTES_MAX or not value.isprintable():
         raise Refused(f"{value[:200]!r} must be an absolute path on the host, like /srv/media")
     cleaned = clean_path(value)
-    if asked.kind == DEVICE and not f"{cleaned}/".startswith("/dev/"):
+    if requested.kind == DEVICE and not f"{cleaned}/".startswith("/dev/"):
         raise Refused(f"{cleaned} is not a device: devices are below /dev")
     return cleaned
 
@@ -203,14 +209,14 @@ def _is_path(value: str) -> bool:
     return value.startswith("/") or value.partition("://")[0] in REMOTE_FILE_SYSTEMS
 
 
-def _matches(permission: Permission, wanted: Permission, isolated: frozenset[str]) -> bool:
-    """Returns whether a permission matches `wanted`, whose empty fields match anything except isolated tenants."""
+def _matches(permission: Permission, pattern: Permission, isolated: frozenset[str]) -> bool:
+    """Returns whether a permission matches `pattern`, whose empty fields match anything except isolated tenants."""
     return (
-        (permission.kind, permission.value, permission.limit) == (wanted.kind, wanted.value, wanted.limit)
-        and wanted.node_id in ("", permission.node_id)
-        and (permission.tenant == wanted.tenant if wanted.tenant else permission.tenant not in isolated)
-        and wanted.app in ("", permission.app)
-        and wanted.service in ("", permission.service)
+        (permission.kind, permission.value, permission.limit) == (pattern.kind, pattern.value, pattern.limit)
+        and pattern.node_id in ("", permission.node_id)
+        and (permission.tenant == pattern.tenant if pattern.tenant else permission.tenant not in isolated)
+        and pattern.app in ("", permission.app)
+        and pattern.service in ("", permission.service)
     )
 
 

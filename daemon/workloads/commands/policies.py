@@ -42,46 +42,46 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
     tenants = {tenant.meta.name for tenant in unfiltered(store).table(objects.Tenant)}
     table = store.table(objects.Policy)
     changed: dict[int, objects.Policy] = {}
-    for index, asked in enumerate(request.policies):
-        wanted = _operator_fields(asked)
-        key = (wanted.meta.tenant, wanted.meta.name)
+    for index, requested in enumerate(request.policies):
+        policy = _operator_fields(requested)
+        key = (policy.meta.tenant, policy.meta.name)
         findings = Diagnostics()
-        check_policy(wanted, KeyPath(findings))
+        check_policy(policy, KeyPath(findings))
         for problem in findings.problems:
-            raise Refused(f"policy {wanted.meta.name}: {problem}")
+            raise Refused(f"policy {policy.meta.name}: {problem}")
         if key in seen:
-            raise Refused(f"policy {wanted.meta.name} is defined twice")
+            raise Refused(f"policy {policy.meta.name} is defined twice")
         seen.add(key)
-        if names_regions(wanted):
+        if names_regions(policy):
             require_level(store, SITES_LEVEL, "policies for other regions")
-        if wanted.meta.tenant not in tenants:
-            tenants.add(wanted.meta.tenant)
-            draft.create(objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=wanted.meta.tenant, format=1)))
+        if policy.meta.tenant not in tenants:
+            tenants.add(policy.meta.tenant)
+            draft.create(objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=policy.meta.tenant, format=1)))
         before = table.unique("name", key)
-        change = reply.changes.add(name=wanted.meta.name, tenant=wanted.meta.tenant, action=Change.UNCHANGED)
+        change = reply.changes.add(name=policy.meta.name, tenant=policy.meta.tenant, action=Change.UNCHANGED)
         if before is None:
-            wanted.meta.id = draft.new_id()
-            wanted.meta.format = 1
-            draft.create(wanted)
+            policy.meta.id = draft.new_id()
+            policy.meta.format = 1
+            draft.create(policy)
             change.action = Change.CREATE
         else:
-            labels = dict(wanted.meta.labels)
-            wanted.meta.CopyFrom(before.meta)
-            wanted.meta.labels.clear()
-            wanted.meta.labels.update(labels)
-            if wanted != before:
-                draft.update(wanted)
+            labels = dict(policy.meta.labels)
+            policy.meta.CopyFrom(before.meta)
+            policy.meta.labels.clear()
+            policy.meta.labels.update(labels)
+            if policy != before:
+                draft.update(policy)
                 change.action = Change.UPDATE
         if change.action != Change.UNCHANGED:
-            changed[index] = wanted
-        reply.warnings.extend(_warnings(store, wanted))
+            changed[index] = policy
+        reply.warnings.extend(_warnings(store, policy))
     _check_count(store, [change.tenant for change in reply.changes if change.action == Change.CREATE])
     check_policies(changed)
     return reply
 
 
 def _check_count(store: Store, created: list[str]) -> None:
-    """Raises Refused if there would be too many policies. `created` holds the tenant of each new one."""
+    """Checks the limits on the number of policies. `created` holds the tenant of each new one. Raises Refused."""
     counts = Counter([*created, *(policy.meta.tenant for policy in unfiltered(store).table(objects.Policy))])
     if counts.total() > POLICIES_MAX:
         raise Refused(f"the cluster would have more than {POLICIES_MAX} policies", Kind.EXHAUSTED)
@@ -97,25 +97,29 @@ def plan_remove_policy(draft: Draft, text: str) -> objects.Policy:
     return policy
 
 
-def _operator_fields(asked: objects.Policy) -> objects.Policy:
+def _operator_fields(requested: objects.Policy) -> objects.Policy:
     """Returns a copy with only the fields that an operator may set."""
-    meta = objects.Meta(name=asked.meta.name, tenant=asked.meta.tenant or DEFAULT_TENANT, labels=asked.meta.labels)
-    found = objects.Policy(meta=meta, selects=asked.selects, dry_run=asked.dry_run)
+    meta = objects.Meta(
+        name=requested.meta.name, tenant=requested.meta.tenant or DEFAULT_TENANT, labels=requested.meta.labels
+    )
+    policy = objects.Policy(meta=meta, selects=requested.selects, dry_run=requested.dry_run)
     for direction in (INGRESS, EGRESS):
-        if asked.HasField(direction):  # type: ignore[arg-type]
-            getattr(found, direction).CopyFrom(getattr(asked, direction))
-    return found
+        if requested.HasField(direction):  # type: ignore[arg-type]
+            getattr(policy, direction).CopyFrom(getattr(requested, direction))
+    return policy
 
 
 def _warnings(store: Store, policy: objects.Policy) -> Iterator[str]:
-    found = [frontend_of(store, service) for service in store.table(objects.Service)]
-    services = [frontend_value(service) for service in found if service is not None]
+    frontends = [frontend_of(store, service) for service in store.table(objects.Service)]
+    services = [frontend_value(service) for service in frontends if service is not None]
     value = policy_value(policy)
     if not any(matches(value.selects, service) for service in services):
         yield f"policy {policy.meta.name} selects no service that is there now"
     for selector in dict.fromkeys(selectors(value)):
-        seen = store is unfiltered(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
-        if not seen:
+        is_visible = (
+            store is unfiltered(store) or store.table(objects.Tenant).unique("name", selector.tenant) is not None
+        )
+        if not is_visible:
             yield f"policy {policy.meta.name}: tenant {selector.tenant} needs a matching rule of its own"
         elif not any(matches(selector, service) for service in services):
             yield f"policy {policy.meta.name}: nothing that is there now is {selector}"

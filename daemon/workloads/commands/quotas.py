@@ -36,8 +36,8 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
     for name in request.unbound:
         if name not in FIELDS:
             raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")
-    newer = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())
-    draft.require_feature_level(ACCESS_LEVEL if newer else WORKLOADS_LEVEL)
+    has_newer_fields = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())
+    draft.require_feature_level(ACCESS_LEVEL if has_newer_fields else WORKLOADS_LEVEL)
     if needs_isolation_level(request.quota):
         draft.require_feature_level(ISOLATION_LEVEL)
     check_backup_quota(draft.store, request.quota)
@@ -72,8 +72,8 @@ def plan_remove_quota(draft: Draft, name: str) -> control.QuotaView:
 def quota_views(store: Store, name: str) -> list[control.QuotaView]:
     """Returns the quota of one tenant, or of all tenants sorted by name. Raises Refused (NOT_FOUND)."""
     tenants = [find_tenant(store, name)] if name else list(store.table(objects.Tenant))
-    held = TenantObjects(store, name)
-    return [_view(held, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
+    tenant_objects = TenantObjects(store, name)
+    return [_view(tenant_objects, tenant) for tenant in sorted(tenants, key=lambda tenant: tenant.meta.name)]
 
 
 def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
@@ -82,15 +82,15 @@ def quota_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
     quota = quota_of(store, tenant)
     if not quota.ListFields():
         return
-    asked = Use()
+    demand = Use()
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     for service in store.table(objects.Service):
         if service.meta.tenant == tenant and service.app != app.name and not service.removing:
-            asked = asked.plus(_demand(service.spec, nodes))
+            demand = demand.plus(_demand(service.spec, nodes))
     for spec in app.services.values():
-        asked = asked.plus(_demand(spec, nodes))
+        demand = demand.plus(_demand(spec, nodes))
     for field, allowed in quota.ListFields():
-        if (amount := getattr(asked, field.name, 0)) > allowed:
+        if (amount := getattr(demand, field.name, 0)) > allowed:
             yield (
                 f"the apps of tenant {tenant} ask for {format_amount(field.name, amount)} with this one, and its quota "
                 f"allows {amount_text(field.name, allowed)}: some tasks will be pending"
@@ -105,6 +105,6 @@ def _demand(spec: objects.ServiceSpec, nodes: dict[str, objects.Node]) -> Use:
     return Use._make(count * amount for amount in requested_use(spec.resources))
 
 
-def _view(held: TenantObjects, tenant: objects.Tenant) -> control.QuotaView:
+def _view(tenant_objects: TenantObjects, tenant: objects.Tenant) -> control.QuotaView:
     quota = tenant.quota if tenant.HasField("quota") else None
-    return control.QuotaView(tenant=tenant.meta.name, quota=quota, used=usage_of(held.of(tenant.meta.name)))
+    return control.QuotaView(tenant=tenant.meta.name, quota=quota, used=usage_of(tenant_objects.of(tenant.meta.name)))

@@ -29,8 +29,8 @@ def plan_rebalance(
     if before is None:
         raise Refused("there is no cluster", Kind.NOT_POSSIBLE)
     after = deepcopy(before)
-    named = StoreView(store, lambda stored: stored if tenant_of(stored) == tenant else None) if tenant else store
-    service = lookup.find_service(named, request.target) if request.target else None
+    tenant_store = StoreView(store, lambda stored: stored if tenant_of(stored) == tenant else None) if tenant else store
+    service = lookup.find_service(tenant_store, request.target) if request.target else None
     reply = control.RebalanceReply()
     if request.HasField("settings"):
         _check(request.settings)
@@ -82,5 +82,5 @@ def _moves(moves: list[Move]) -> Iterator[control.PlannedMove]:
 
 def _left_alone(draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node]) -> Iterator[str]:
     for service in services:
-        if why := why_unmovable(draft, service, nodes):
-            yield f"{name_in_cluster(service)}: {why}"
+        if reason := why_unmovable(draft, service, nodes):
+            yield f"{name_in_cluster(service)}: {reason}"

@@ -36,24 +36,24 @@ def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> obje
     """Copies the last restart's marker into a spec from a file, so that deploying it replaces no task."""
     if not before.restarted:
         return spec
-    carried = deepcopy(spec)
-    carried.restarted = before.restarted
-    return carried
+    marked_spec = deepcopy(spec)
+    marked_spec.restarted = before.restarted
+    return marked_spec
 
 
 def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
     """Returns the names sorted, but with each `restart` dependency before its dependants. There are no cycles."""
-    found: dict[str, None] = {}
+    ordered: dict[str, None] = {}
 
     def add(name: str) -> None:
         for dependency in specs[name].depends_on:
-            if dependency.restart and dependency.service in specs and dependency.service not in found:
+            if dependency.restart and dependency.service in specs and dependency.service not in ordered:
                 add(dependency.service)
-        found.setdefault(name)
+        ordered.setdefault(name)
 
     for name in sorted(specs):
         add(name)
-    return list(found)
+    return list(ordered)
 
 
 def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
@@ -79,19 +79,21 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
     draft.require_feature_level(WORKLOADS_LEVEL)
     after = _restarted_service(store, service, RESTARTED, draft.now_unix_ms)
     draft.update(after)
-    of_app = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    others = {other.meta.name: other for other in of_app if not (other.removing or other.stopped or is_job(other.spec))}
+    app_services = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    others = {
+        other.meta.name: other for other in app_services if not (other.removing or other.stopped or is_job(other.spec))
+    }
     replaced = {service.meta.name: None}
     for service_name in dependencies_first({other: others[other].spec for other in others}):
-        if service_name not in replaced and (of := restarted_with(others[service_name].spec, replaced)):
+        if service_name not in replaced and (dependency := restarted_with(others[service_name].spec, replaced)):
             draft.update(
                 _restarted_service(
-                    store, others[service_name], f"{RESTARTED}, with {of}", draft.now_unix_ms, len(others)
+                    store, others[service_name], f"{RESTARTED}, with {dependency}", draft.now_unix_ms, len(others)
                 )
             )
             replaced[service_name] = None
-    with_it = "".join(f", and those of {service_name}" for service_name in list(replaced)[1:])
-    return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{with_it}")
+    dependants_note = "".join(f", and those of {service_name}" for service_name in list(replaced)[1:])
+    return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{dependants_note}")
 
 
 def _update_waits(store: Store, service: objects.Service) -> str | None:
@@ -107,12 +109,12 @@ def _update_waits(store: Store, service: objects.Service) -> str | None:
 
 
 def _restarted_service(
-    store: Store, service: objects.Service, why: str, now_unix_ms: int, together: int = 1
+    store: Store, service: objects.Service, reason: str, now_unix_ms: int, together: int = 1
 ) -> objects.Service:
     after = deepcopy(service)
-    # The number makes the version another one, so none of the tasks that run can be taken over into it.
+    # The changed number makes this a new version, so no running task can be carried over into it.
     after.spec.restarted = service.generation + 1
-    start_rollout(service, after, [why], now_unix_ms, together=together)
+    start_rollout(service, after, [reason], now_unix_ms, together=together)
     after.rollout.released = not _update_waits(store, service)  # the restart itself waits for no other service
     return after
 
@@ -120,25 +122,25 @@ def _restarted_service(
 def _restart_task(draft: Draft, target: str) -> control.RestartReply:
     """Stops the task, which leaves its slot empty: the orchestrator then creates another, whatever the restart
     policy is."""
-    found = [task for task in find_tasks(draft.store, target) if wanted(task) and assigned(task)]
-    if not found:
+    tasks = [task for task in find_tasks(draft.store, target) if wanted(task) and assigned(task)]
+    if not tasks:
         raise Refused(f"no task {target!r} is wanted on a host; `fairway ps -a` says how it is", Kind.NOT_POSSIBLE)
-    require_one_app(target, found)
-    if len({(task.service_id, task.slot) for task in found}) > 1:
-        names = ", ".join(sorted({f"{task.app}/{task.meta.name}" for task in found}))
+    require_one_app(target, tasks)
+    if len({(task.service_id, task.slot) for task in tasks}) > 1:
+        names = ", ".join(sorted({f"{task.app}/{task.meta.name}" for task in tasks}))
         raise Refused(f"{target!r} is the name of several tasks ({names}); write APP/TASK")
-    service = draft.store.get(objects.Service, found[0].service_id)
+    service = draft.store.get(objects.Service, tasks[0].service_id)
     if service is None:
         raise Refused(f"the service of {target} is gone", Kind.NOT_POSSIBLE)
     _checked_name(service)
-    for task in found:  # two of them while one replaces the other
+    for task in tasks:  # two of them while one replaces the other
         waits_for_scan(draft, task)  # its successor does the waiting
         edited = draft.edit(task)
         request_stop(edited, RESTARTED)
         edited.ClearField("absence")  # a lost task is not to be resumed
-    name = f"{found[-1].app}/{found[-1].meta.name}"
+    name = f"{tasks[-1].app}/{tasks[-1].meta.name}"
     message = f"{name}: it is replaced"
-    return control.RestartReply(service=service, message=message, task_name=found[-1].meta.name)
+    return control.RestartReply(service=service, message=message, task_name=tasks[-1].meta.name)
 
 
 def _checked_name(service: objects.Service) -> str:

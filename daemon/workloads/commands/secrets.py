@@ -27,17 +27,17 @@ from spec.app import DEFAULT_TENANT
 from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files, proxy_files
 
-DEPLOY_BYTES_MAX = 1 << 20  # of new content in one deploy: one transaction takes it
+DEPLOY_BYTES_MAX = 1 << 20  # new content in one deploy, which must fit in one transaction
 FILES_MAX = 5_000  # versions of one tenant
 
 
 def check_file(kind: int, name: str, content: bytes) -> None:
-    """Raises Refused for an invalid secret or config, without revealing its content."""
-    word = format_file_kind(kind)
+    """Validates a secret or config. Raises Refused, without revealing the content."""
+    kind_name = format_file_kind(kind)
     if kind not in (objects.FILE_KIND_SECRET, objects.FILE_KIND_CONFIG):
         raise Refused("the request names neither a secret nor a config")
     if problem := file_name_problem(name) or content_problem(content):
-        raise Refused(f"{word} {name}: {problem}")
+        raise Refused(f"{kind_name} {name}: {problem}")
 
 
 @dataclass
@@ -64,19 +64,23 @@ class AppFiles:
 
     def warnings(self, specs: Mapping[str, objects.ServiceSpec]) -> Iterator[str]:
         """Warns where a new generated secret may take the place of a password that a database has."""
-        fresh = [name for (_, name), version in self._versions.items() if version.generated and version.version == 1]
+        new_names = [
+            name for (_, name), version in self._versions.items() if version.generated and version.version == 1
+        ]
         table = self.draft.store.table(objects.TaskFile)
-        fresh = [name for name in fresh if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
-        if not fresh:
+        new_names = [name for name in new_names if not table.by("name", (self.tenant, objects.FILE_KIND_SECRET, name))]
+        if not new_names:
             return
-        own = (file for file in table.grouped(_tenant_of, self.tenant) if file.app == self.app and not file.in_trash)
+        app_files = (
+            file for file in table.grouped(_tenant_of, self.tenant) if file.app == self.app and not file.in_trash
+        )
         dropped = {
-            file.meta.name for file in own if file.generated and (file.kind, file.meta.name) not in self._versions
+            file.meta.name for file in app_files if file.generated and (file.kind, file.meta.name) not in self._versions
         }
         for name in sorted(dropped):
             yield (
-                f"secret {fresh[0]} gets a new value, and {name} is no longer used; if a database has that password, "
-                f"keep it with `name: {name}`"
+                f"secret {new_names[0]} gets a new value, and {name} is no longer used; if a database has that "
+                f"password, keep it with `name: {name}`"
             )
         volumes = {
             volume.meta.name for volume in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))
@@ -84,7 +88,7 @@ class AppFiles:
         if not dropped:
             for name in sorted(specs):
                 has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
-                if has_data and any(file.name in fresh for file in specs[name].container.files):
+                if has_data and any(file.name in new_names for file in specs[name].container.files):
                     yield (
                         f"service {name} has data and gets a newly generated secret; if that is the password "
                         "of its database, change it there too"
@@ -92,53 +96,57 @@ class AppFiles:
 
     def _version(self, mount: objects.FileMount) -> objects.TaskFile:
         key = (mount.kind, mount.name)
-        known = self._versions.get(key)
-        if known is None:
-            own = next((file for file in self.prepared if (file.kind, file.meta.name) == key), None)
-            known = self._versions[key] = self._external(mount) if own is None else self._create_app_version(own)
-        return known
+        version = self._versions.get(key)
+        if version is None:
+            prepared_file = next((file for file in self.prepared if (file.kind, file.meta.name) == key), None)
+            version = self._versions[key] = (
+                self._external(mount) if prepared_file is None else self._create_app_version(prepared_file)
+            )
+        return version
 
     def _external(self, mount: objects.FileMount) -> objects.TaskFile:
         newest = newest_of(self.draft.store, self.tenant, mount.kind, mount.name)
         if newest is None:
-            word = format_file_kind(mount.kind)
+            kind_name = format_file_kind(mount.kind)
             raise Refused(
-                f"there is no {word} {mount.name} in the cluster: `fairway {word} create {mount.name} FILE` makes it",
+                f"there is no {kind_name} {mount.name} in the cluster: "
+                f"`fairway {kind_name} create {mount.name} FILE` makes it",
                 Kind.NOT_FOUND,
             )
         self.draft.check(newest)
         return newest
 
     def _create_app_version(self, prepared: objects.TaskFile) -> objects.TaskFile:
-        word = format_file_kind(prepared.kind)
+        kind_name = format_file_kind(prepared.kind)
         name = prepared.meta.name
         versions = versions_of(self.draft.store, self.tenant, prepared.kind, name)
         newest = next(reversed(versions), None)
-        present = self._current_version(versions)
+        current = self._current_version(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
-        if present is not None and prepared.generated:  # a value that a file had so far stays
-            kept = self.draft.edit(
-                present if present is newest else create_version(self.draft, present, newest, self.app)
+        if current is not None and prepared.generated:  # an existing value is kept, not generated again
+            edited = self.draft.edit(
+                current if current is newest else create_version(self.draft, current, newest, self.app)
             )
-            kept.generated, kept.outlives_app = True, kept.outlives_app or prepared.outlives_app
-            return kept
-        if present is not None and present.generated and not same_content(present, prepared):
+            edited.generated = True
+            edited.outlives_app = edited.outlives_app or prepared.outlives_app
+            return edited
+        if current is not None and current.generated and not same_content(current, prepared):
             raise Refused(
-                f"{word} {name} was generated, and its value would be lost; change the password where it is used, "
-                f"run `fairway {word} rotate {name} FILE`, and deploy again",
+                f"{kind_name} {name} was generated, and its value would be lost; change the password where it is used, "
+                f"run `fairway {kind_name} rotate {name} FILE`, and deploy again",
                 Kind.NOT_POSSIBLE,
             )
-        if present is not None and present.generated:
-            kept = self.draft.edit(present)
-            kept.generated = kept.outlives_app = False
-        if present is not None and same_content(present, prepared) and present.meta.labels == prepared.meta.labels:
-            self.draft.check(present)
-            return present
+        if current is not None and current.generated:
+            edited = self.draft.edit(current)
+            edited.generated = edited.outlives_app = False
+        if current is not None and same_content(current, prepared) and current.meta.labels == prepared.meta.labels:
+            self.draft.check(current)
+            return current
         self._new_bytes += prepared.size_bytes
         if self._new_bytes > DEPLOY_BYTES_MAX:
             raise Refused(
                 f"the app's secrets and configs are more than {DEPLOY_BYTES_MAX} bytes of new content at once: make "
-                f"some of them with `fairway {word} create` and say external: true"
+                f"some of them with `fairway {kind_name} create` and say external: true"
             )
         return create_version(self.draft, prepared, newest, self.app)
 
@@ -150,10 +158,10 @@ class AppFiles:
         newest = versions[-1]
         services = self.draft.store.table(objects.Service)
         if newest.app == self.app:
-            own = [] if newest.generated else [version for version in versions if version.app == self.app]
+            app_versions = [] if newest.generated else [version for version in versions if version.app == self.app]
             specs = (service.spec for service in services.by("app", (self.tenant, self.app)) if not service.removing)
             mounted = {mount.file_id for spec in specs for mount in all_files(spec)}
-            return next((file for file in reversed(own) if file.meta.id in mounted), newest)
+            return next((file for file in reversed(app_versions) if file.meta.id in mounted), newest)
         users = (
             user
             for version in versions
@@ -162,10 +170,10 @@ class AppFiles:
         )
         if newest.app and not newest.generated and not any(users):
             return None
-        whose = f"of app {newest.app}" if newest.app else "an operator's"
+        owner = f"of app {newest.app}" if newest.app else "an operator's"
         advice = "remove it from that app" if newest.app else "make it external: true"
         raise Refused(
-            f"{format_file_kind(newest.kind)} {newest.meta.name} is {whose} already: give the app's own another name, "
+            f"{format_file_kind(newest.kind)} {newest.meta.name} is {owner} already: give the app's own another name, "
             f"or {advice}",
             Kind.CONFLICT,
         )
@@ -179,20 +187,20 @@ def plan_create_file(
     tenant = prepared.meta.tenant
     kind = prepared.kind
     name = prepared.meta.name
-    word = format_file_kind(kind)
+    kind_name = format_file_kind(kind)
     newest = newest_of(draft.store, tenant, kind, name)
     if not request.new_version and newest is not None:
         change = "; a new version of it: `fairway secret rotate`" if kind == objects.FILE_KIND_SECRET else ""
-        raise Refused(f"there is a {word} {name} already{change}", Kind.CONFLICT)
+        raise Refused(f"there is a {kind_name} {name} already{change}", Kind.CONFLICT)
     if request.new_version and newest is None:
         files = (
             file for file in draft.store.table(objects.TaskFile) if (file.meta.tenant, file.kind) == (tenant, kind)
         )
-        of_apps = sorted({file.meta.name for file in files if file.meta.name == f"{file.app}_{name}"})
-        hint = f" (did you mean {' or '.join(of_apps[:2])}?)" if of_apps else ""
-        raise Refused(f"there is no {word} {name}{hint}; `fairway {word} create` makes it", Kind.NOT_FOUND)
+        app_file_names = sorted({file.meta.name for file in files if file.meta.name == f"{file.app}_{name}"})
+        hint = f" (did you mean {' or '.join(app_file_names[:2])}?)" if app_file_names else ""
+        raise Refused(f"there is no {kind_name} {name}{hint}; `fairway {kind_name} create` makes it", Kind.NOT_FOUND)
     if newest is not None and newest.app and not newest.generated:
-        raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
+        raise Refused(_owned_by_app_message(newest), Kind.NOT_POSSIBLE)
     if draft.store.table(objects.Tenant).unique("name", tenant) is None:
         if tenant != DEFAULT_TENANT:
             raise Refused(f"there is no tenant {tenant}", Kind.NOT_FOUND)
@@ -221,11 +229,9 @@ def create_version(
     if len(table.derived(Groups, _tenant_of).ids.get(tenant, ())) >= FILES_MAX:
         raise Refused(f"tenant {tenant} has {FILES_MAX} versions of secrets and configs already", Kind.EXHAUSTED)
     new_version = deepcopy(prepared)
-    new_version.meta.id, new_version.app, new_version.fingerprint = (
-        draft.new_id(),
-        app,
-        prepared.fingerprint[:FINGERPRINT_BYTES],
-    )
+    new_version.meta.id = draft.new_id()
+    new_version.app = app
+    new_version.fingerprint = prepared.fingerprint[:FINGERPRINT_BYTES]
     new_version.meta.version = 0  # `prepared` may be a stored version
     new_version.version = newest.version + 1 if newest is not None else 1
     draft.create(new_version)
@@ -264,29 +270,29 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
     return sorted(moved)
 
 
-def _mounts(service: objects.Service, file: objects.TaskFile, left_out: set[str]) -> list[objects.FileMount]:
+def _mounts(service: objects.Service, file: objects.TaskFile, excluded_ids: set[str]) -> list[objects.FileMount]:
     mounts = (*all_files(service.spec), *proxy_files(service.transition.kept_http))
-    named = (mount for mount in mounts if (mount.kind, mount.name) == (file.kind, file.meta.name))
-    return [mount for mount in named if mount.file_id not in left_out]
+    matches = (mount for mount in mounts if (mount.kind, mount.name) == (file.kind, file.meta.name))
+    return [mount for mount in matches if mount.file_id not in excluded_ids]
 
 
 def plan_remove_file(draft: Draft, tenant: str, kind: objects.FileKind.ValueType, name: str) -> objects.TaskFile:
     """Deletes all versions of a file. Raises Refused while a service or a task uses one."""
     versions = versions_of(caller_view(draft.store), tenant, kind, name)
-    word = format_file_kind(kind)
+    kind_name = format_file_kind(kind)
     if not versions:
-        raise Refused(f"there is no {word} {name}; `fairway {word} ls` lists them", Kind.NOT_FOUND)
+        raise Refused(f"there is no {kind_name} {name}; `fairway {kind_name} ls` lists them", Kind.NOT_FOUND)
     newest = versions[-1]
     users = sorted({user for file in versions for user in users_of(draft.store, file)})
     if newest.app and not newest.outlives_app and (users or newest.generated):
-        raise Refused(_in_file(newest), Kind.NOT_POSSIBLE)
+        raise Refused(_owned_by_app_message(newest), Kind.NOT_POSSIBLE)
     if users:
-        raise Refused(f"{word} {name} is in use by {', '.join(users)}; deploy without it first", Kind.NOT_POSSIBLE)
+        raise Refused(f"{kind_name} {name} is in use by {', '.join(users)}; deploy without it first", Kind.NOT_POSSIBLE)
     ids = {file.meta.id for file in versions}
     for task in draft.store.table(objects.Task):
         if not gone(task) and ids & {mount.file_id for mount in spec_of(task).container.files}:
             raise Refused(
-                f"{word} {name} is in use by task {task.app}/{task.meta.name}, which has not ended yet; try again",
+                f"{kind_name} {name} is in use by task {task.app}/{task.meta.name}, which has not ended yet; try again",
                 Kind.NOT_POSSIBLE,
             )
     for file in versions:
@@ -298,8 +304,8 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
     """Lists all versions of one file, newest first; or, without a name, the newest of each file, by tenant and name.
     Raises Refused."""
     if name:
-        found = versions_of(store, tenant, kind, name)[::-1]
-        if not found:
+        files = versions_of(store, tenant, kind, name)[::-1]
+        if not files:
             raise Refused(
                 f"there is no {format_file_kind(kind)} {name}; `fairway {format_file_kind(kind)} ls` lists them",
                 Kind.NOT_FOUND,
@@ -310,9 +316,9 @@ def list_files(store: Store, tenant: str, kind: objects.FileKind.ValueType, name
             key = (file.meta.tenant, file.meta.name)
             if file.kind == kind and not file.in_trash and (key not in newest or newest[key].version < file.version):
                 newest[key] = file
-        found = [newest[key] for key in sorted(newest)]
+        files = [newest[key] for key in sorted(newest)]
     views = [
-        control.FileView(file=redacted(file, content=bool(name)), services=users_of(store, file)) for file in found
+        control.FileView(file=redacted(file, content=bool(name)), services=users_of(store, file)) for file in files
     ]
     for view in views:  # tasks keep an earlier version while their service's update waits or fails
         tasks = store.table(objects.Task).grouped(mounted_files, view.file.meta.id)
@@ -337,8 +343,8 @@ def redacted(file: objects.TaskFile, *, content: bool = False) -> objects.TaskFi
     return copy
 
 
-def _in_file(file: objects.TaskFile) -> str:
-    word = format_file_kind(file.kind)
+def _owned_by_app_message(file: objects.TaskFile) -> str:
+    kind_name = format_file_kind(file.kind)
     if file.generated:
-        return f"{word} {file.meta.name} was generated for app {file.app}, and is removed with that app's volumes"
-    return f"{word} {file.meta.name} is in the Compose file of app {file.app}: change it there and deploy again"
+        return f"{kind_name} {file.meta.name} was generated for app {file.app}, and is removed with that app's volumes"
+    return f"{kind_name} {file.meta.name} is in the Compose file of app {file.app}: change it there and deploy again"

@@ -33,15 +33,15 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
             Kind.NOT_POSSIBLE,
         )
     if is_global(service.spec) or is_job(service.spec):
-        how = "its completions are" if is_job(service.spec) else "the number of its tasks is"
-        why = (
-            f"{how} determined by the hosts"
+        subject = "its completions are" if is_job(service.spec) else "the number of its tasks is"
+        reason = (
+            f"{subject} determined by the hosts"
             if is_global(service.spec)
-            else f"{how} set in the Compose file: change it there and deploy"
+            else f"{subject} set in the Compose file: change it there and deploy"
         )
         if service.spec.HasField("schedule") and not replicas:
-            why = f"to hold its schedule, run `fairway service pause {service.app}/{service.meta.name}`"
-        raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {why}", Kind.NOT_POSSIBLE)
+            reason = f"to hold its schedule, run `fairway service pause {service.app}/{service.meta.name}`"
+        raise Refused(f"service {service.app}/{service.meta.name} cannot be scaled: {reason}", Kind.NOT_POSSIBLE)
     if service.spec.HasField("autoscale"):
         low = service.spec.autoscale.replicas_min
         high = service.spec.autoscale.replicas_max
@@ -145,18 +145,18 @@ def mark_removing(draft: Draft, services: Sequence[objects.Service]) -> list[obj
     return marked
 
 
-def check_removable(store: Store, app: objects.App, parts: Iterable[Part]) -> None:
+def check_removable(store: Store, app: objects.App, resources: Iterable[Part]) -> None:
     """Raises Refused (NOT_POSSIBLE) if another app uses one of these networks or volumes."""
     users: dict[str, str] | None = None
-    for part in parts:
+    for resource in resources:
         if users is None:
             users = external_ids(store)
-        user = users.get(part.meta.id, "")
+        user = users.get(resource.meta.id, "")
         if user and not user.startswith(f"{app.meta.name}/"):
-            what = "network" if isinstance(part, objects.Network) else "volume"
+            kind_name = "network" if isinstance(resource, objects.Network) else "volume"
             raise Refused(
-                f"app {app.meta.name} cannot be removed: service {user} uses its {what} {external_name(part)}; "
-                "remove that "
-                "app or service first, or take the external network or volume out of its file",
+                f"app {app.meta.name} cannot be removed: service {user} uses its {kind_name} "
+                f"{external_name(resource)}; remove that app or service first, "
+                "or take the external network or volume out of its file",
                 Kind.NOT_POSSIBLE,
             )

@@ -20,18 +20,21 @@ from spec.selection import with_dependencies
 
 
 def plan_stop(draft: Draft, request: ServicesRequest) -> list[str]:
-    """Returns the names of the services. Raises Refused."""
+    """Marks the requested services as stopped, and returns their names. Raises Refused."""
     _, services = _find(draft, request)
     running = [service for service in services if not service.stopped]
     for service in map(draft.edit, running):
-        service.stopped, service.stopped_generation = True, service.generation
+        service.stopped = True
+        service.stopped_generation = service.generation
         service.scheduled_to_unix_ms = service.next_run_unix_ms = 0
     return [service.meta.name for service in services]
 
 
 def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
-    """Returns the names of the services, and of the dependencies that start with them. As in Compose, a task that has
-    ended for good starts too, unless it is a migration that has completed. Raises Refused."""
+    """Marks the requested services and their dependencies as started, and returns their names. Raises Refused.
+
+    As in Compose, a task that has ended for good starts too, unless it is a migration that has completed.
+    """
     app, services = _find(draft, request)
     specs = [service.spec for service in services_of(draft.store, app).values()]
     for service in services:
@@ -46,12 +49,12 @@ def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
 
 def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[str]:
     """Starts the stopped ones among these services of one app and their dependencies. Returns their names."""
-    of_app = draft.store.table(Service).by("app", (services[0].meta.tenant, services[0].app))
+    app_services = draft.store.table(Service).by("app", (services[0].meta.tenant, services[0].app))
     needed = with_dependencies(
-        {service.meta.name: service.spec for service in of_app}, [service.meta.name for service in services]
+        {service.meta.name: service.spec for service in app_services}, [service.meta.name for service in services]
     )
     stopped = [
-        service for service in of_app if service.meta.name in needed and service.stopped and not service.removing
+        service for service in app_services if service.meta.name in needed and service.stopped and not service.removing
     ]
     for service in stopped:
         mark_started(draft.edit(service), draft.now_unix_ms)
@@ -59,7 +62,10 @@ def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[s
 
 
 def mark_started(service: Service, now_unix_ms: int) -> None:
-    """Ends a stop, in place. Its duration counts against no deadline, and is no time for which a version has worked."""
+    """Marks a stopped service as started, in place.
+
+    The time that it was stopped counts neither against a deadline nor as time for which its version has worked.
+    """
     service.stopped = False
     if service.rollout.settled_unix_ms:
         service.rollout.settled_unix_ms = now_unix_ms

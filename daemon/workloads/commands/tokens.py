@@ -17,8 +17,8 @@ def token_terms(cluster: objects.Cluster, request: control.CreateTokenRequest, n
     if request.role not in (objects.NODE_ROLE_VOTER, objects.NODE_ROLE_WORKER):
         raise Refused("a token is for the role voter or worker")
     strict = cluster.strict or request.strict
-    brief = strict and request.role == objects.NODE_ROLE_VOTER
-    valid_ms = request.valid_ms or (tokens.FIRST_VOTERS_VALID_MS if brief else tokens.VALID_MS_DEFAULT)
+    is_short_lived = strict and request.role == objects.NODE_ROLE_VOTER
+    valid_ms = request.valid_ms or (tokens.FIRST_VOTERS_VALID_MS if is_short_lived else tokens.VALID_MS_DEFAULT)
     if not 0 < valid_ms <= VALID_MS_MAX:
         raise Refused("a token is valid for at least a millisecond and at most 365 days")
     if request.uses_max > tokens.USED_BY_HOSTS_MAX:

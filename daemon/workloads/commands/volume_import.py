@@ -35,9 +35,9 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     store = draft.store
     before, volume = volume_to_fill(store, target, draft.now_unix_ms, draft.new_id, tenant)
     if any(service.spec.HasField("stateful") for service, _ in users_of(draft, volume)) and is_template(draft, volume):
-        of_first_task = deepcopy(target)
-        of_first_task.volume += ".1"
-        return plan_import(draft, of_first_task, tenant)
+        first_slot_target = deepcopy(target)
+        first_slot_target.volume += ".1"
+        return plan_import(draft, first_slot_target, tenant)
     name = f"volume {target.app}/{target.volume}"
     if is_template(draft, volume):
         raise Refused(f"{name} stands for one volume per host; name one of them, such as {full_name(volume)}.1")
@@ -46,12 +46,12 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     require(draft, volume, DriverCapability.FILES, "be imported into")
     check_data_not_missing(volume)
     check_unused(volume, store.table(objects.Task))
-    wanted = lookup.find_node(store, target.node).meta.id if target.node else ""
-    if volume.node_id and wanted not in ("", volume.node_id):
+    requested_node_id = lookup.find_node(store, target.node).meta.id if target.node else ""
+    if volume.node_id and requested_node_id not in ("", volume.node_id):
         holder = store.get(objects.Node, volume.node_id)
         raise Refused(f"{name} is on {holder.meta.name if holder else volume.node_id} already", Kind.NOT_POSSIBLE)
     if not volume.node_id:
-        bind(draft, volume, lookup.find_node(store, wanted or host_for(draft, volume)))
+        bind(draft, volume, lookup.find_node(store, requested_node_id or host_for(draft, volume)))
     clear_holder(volume)
     if before is None:
         draft.create(volume)
@@ -124,9 +124,17 @@ def host_for(draft: Draft, volume: objects.Volume) -> str:
     }
     if not ready:
         raise Refused("no host takes new volumes now; `fairway host ls` shows them", Kind.NOT_POSSIBLE)
-    near = {other.node_id for other in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
+    app_hosts = {other.node_id for other in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
     counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
-    full = {node_id for node_id, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])}
+    full_hosts = {
+        node_id for node_id, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])
+    }
     return min(
-        ready, key=lambda node_id: (node_id in full, node_id not in near, counts[node_id], ready[node_id].meta.name)
+        ready,
+        key=lambda node_id: (
+            node_id in full_hosts,
+            node_id not in app_hosts,
+            counts[node_id],
+            ready[node_id].meta.name,
+        ),
     )

@@ -25,27 +25,28 @@ def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
         raise Refused(f"volume {full_name(volume)} holds no files, and cannot be backed up", Kind.NOT_POSSIBLE)
     if not policy.target:
         raise Refused(f"volume {full_name(volume)} has no backup target yet; name one with --to")
-    check_policy(policy, at := KeyPath(Diagnostics()))
-    if at.findings.problems:
-        raise Refused("; ".join(map(str, at.findings.problems)))
+    check_policy(policy, key_path := KeyPath(Diagnostics()))
+    if key_path.findings.problems:
+        raise Refused("; ".join(map(str, key_path.findings.problems)))
     find_target(draft.store, policy.target, tenant_of(volume))
 
 
-def change_schedule(draft: Draft, named: Volume, asked: BackupPolicy | None, force: bool) -> None:
-    """Changes the schedule of the stored volume `named`. Fields that `asked` omits stay; None stops backups."""
-    app = (named.meta.tenant, named.app)
-    if key := key_in_file(named, draft.store.table(Service).by("app", app)):
+def change_schedule(draft: Draft, volume: Volume, requested: BackupPolicy | None, force: bool) -> None:
+    """Changes the schedule of a stored volume. Fields that `requested` omits stay; None stops backups."""
+    app = (volume.meta.tenant, volume.app)
+    if key := key_in_file(volume, draft.store.table(Service).by("app", app)):
         raise Refused(
-            f"the next deploy of {named.app} would undo that; set x-fairway.backup of volume {key} in its Compose file",
+            f"the next deploy of {volume.app} would undo that; "
+            f"set x-fairway.backup of volume {key} in its Compose file",
             Kind.NOT_POSSIBLE,
         )
-    for before in volume_and_slots(named, draft.store.table(Volume).by("app", app)):
+    for before in volume_and_slots(volume, draft.store.table(Volume).by("app", app)):
         policy = None
-        if asked is not None:
+        if requested is not None:
             policy = deepcopy(before.backup)
-            if asked.HasField("keep"):
+            if requested.HasField("keep"):
                 policy.ClearField("keep")
-            policy.MergeFrom(asked)
+            policy.MergeFrom(requested)
             check_schedule(draft, before, policy)
         if (loss := set_policy(draft, before, policy)) and not force:
             raise Refused(f"{loss}; to go on, add --yes", Kind.NOT_POSSIBLE)
@@ -71,14 +72,14 @@ def set_policy(draft: Draft, before: Volume, policy: BackupPolicy | None) -> str
 
 
 def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
-    known = before.backup_status.known
-    was = format_retention(before.backup.keep) or "all"
-    change = f"volume {before.meta.name} keeps fewer backups ({was} -> {format_retention(policy.keep)})"
+    backups = before.backup_status.known
+    old_retention = format_retention(before.backup.keep) or "all"
+    change = f"volume {before.meta.name} keeps fewer backups ({old_retention} -> {format_retention(policy.keep)})"
     if before.backup.cron != policy.cron:
         change += " and has another schedule"
-    going = expired_backups(known, policy, now_unix_ms)
-    if not 0 < len(known) < KNOWN_MAX:
+    expired = expired_backups(backups, policy, now_unix_ms)
+    if not 0 < len(backups) < KNOWN_MAX:
         return (
             f"{change}: this removes those of `fairway backup ls --volume {full_name(before)}` that it no longer covers"
         )
-    return f"{change}: this removes {format_backups(going) or 'none yet'}"
+    return f"{change}: this removes {format_backups(expired) or 'none yet'}"

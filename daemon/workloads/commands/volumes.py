@@ -112,13 +112,13 @@ def plan_export(store: Store, request: ExportVolumeRequest) -> tuple[str, Export
 
 
 def find_snapshot(volume: Volume, name: str) -> VolumeSnapshot:
-    known = {
+    snapshots = {
         snapshot.name: snapshot for snapshot in listed_snapshots(volume) if snapshot.handle and not snapshot.discard
     }
-    if name not in known:
-        have = ", ".join(known) or "none"
-        raise Refused(f"volume {full_name(volume)} has no snapshot {name!r}; it has {have}", Kind.NOT_FOUND)
-    return known[name]
+    if name not in snapshots:
+        names = ", ".join(snapshots) or "none"
+        raise Refused(f"volume {full_name(volume)} has no snapshot {name!r}; it has {names}", Kind.NOT_FOUND)
+    return snapshots[name]
 
 
 def _refusal(volume: Volume, message: str) -> Refused:
@@ -188,13 +188,13 @@ def _restore(draft: Draft, volume: Volume, name: str) -> None:
 
 
 def begin_roll_back(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, trash_id: str = "") -> None:
-    """Has the volume's host restore the snapshot, after it has taken one of the present data for the trash."""
+    """Asks the volume's host to restore the snapshot, after saving the present data as a snapshot in the trash."""
     volume.restore.snapshot.CopyFrom(snapshot)
     volume.restore.id = draft.new_id()
     if has_trash(draft.store):
-        kept = _add_snapshot(draft, volume, "replaced")
-        kept.trash.CopyFrom(new_record(draft, volume, Trashed.CAUSE_REPLACED, trash_id))
-        volume.restore.kept_snapshot_id = kept.id
+        undo_snapshot = _add_snapshot(draft, volume, "replaced")
+        undo_snapshot.trash.CopyFrom(new_record(draft, volume, Trashed.CAUSE_REPLACED, trash_id))
+        volume.restore.kept_snapshot_id = undo_snapshot.id
 
 
 def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
@@ -238,15 +238,15 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         return
     require(draft, volume, DriverCapability.MOVE, "be moved")
     group = Group(draft, volume, nodes)
-    lost = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
-    lost = lost or volume.search.restored
-    if why := group.why_pinned(by_itself=lost) or ("" if lost else why_busy(draft, group)):
-        raise _refusal(volume, f"cannot move{' while its host fails' if lost else ''}: {why}")
-    if lost and not group.has_data(target.meta.id):
+    host_fails = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
+    host_fails = host_fails or volume.search.restored
+    if reason := group.why_pinned(by_itself=host_fails) or ("" if host_fails else why_busy(draft, group)):
+        raise _refusal(volume, f"cannot move{' while its host fails' if host_fails else ''}: {reason}")
+    if host_fails and not group.has_data(target.meta.id):
         raise _refusal(volume, f"cannot move: its host fails, and {name} has no complete copy")
-    if why := VolumePlacement(draft, nodes).refusals(group, failover=False)[target.meta.id]:
-        raise _refusal(volume, f"cannot move: {name} {why}")
-    if not lost:
+    if reason := VolumePlacement(draft, nodes).refusals(group, failover=False)[target.meta.id]:
+        raise _refusal(volume, f"cannot move: {name} {reason}")
+    if not host_fails:
         group.begin_move(target, drain=False)
     elif any(
         claims.is_leased(member) and DriverCapability.ATTACH in capabilities(member.storage) for member in group.volumes
@@ -276,9 +276,9 @@ def _reset(draft: Draft, volume: Volume) -> None:
         status.series = draft.new_id()  # or backups of the empty volume would push out those with the data
 
 
-def give_up_data(draft: Draft, volume: Volume, why: str) -> None:
+def give_up_data(draft: Draft, volume: Volume, reason: str) -> None:
     """Ends the search for the data of a volume, which has no host afterwards."""
-    stop_users(draft, volume, why)
+    stop_users(draft, volume, reason)
     if volume.HasField("claim"):
         claims.unbind(volume, draft.new_id)
         volume.ClearField("copies")
@@ -292,8 +292,8 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
     slot = volume.meta.name.rpartition(".")[2]
     nodes = _nodes(draft.store)
     for service, _ in users_of(draft, volume):
-        own = has_own_volumes(service.spec) and slot.isdecimal()
-        if not own or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
+        is_per_slot = has_own_volumes(service.spec) and slot.isdecimal()
+        if not is_per_slot or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
             advice = f"remove that service first, for example with `fairway rm {service.app}`, which keeps the volumes"
             raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; {advice}")
     check_unused(volume, draft.store.table(objects.Task))
@@ -320,11 +320,11 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)
-    if found := unused_data.by_volume(store).get(volume.meta.id):
-        advice = unused_data.adoption_advice(full_name(volume), found)
-        yield f"Other data of it lie unused in {unused_data.places_text(found)}; {advice}."
-    if found := unused_data.set_aside(store).get(volume.meta.id):
-        yield f"Some {'; '.join(unused_data.format_set_aside(full_name(volume), found))}."
+    if unused := unused_data.by_volume(store).get(volume.meta.id):
+        advice = unused_data.adoption_advice(full_name(volume), unused)
+        yield f"Other data of it lie unused in {unused_data.places_text(unused)}; {advice}."
+    if unused := unused_data.set_aside(store).get(volume.meta.id):
+        yield f"Some {'; '.join(unused_data.format_set_aside(full_name(volume), unused))}."
     if not volume.node_id:
         for node in sorted(nodes.values(), key=lambda node: node.meta.name):
             refusal = draft.pools.refusal(node, [volume])
@@ -339,32 +339,32 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield f"Used by: {', '.join(sorted(f'{task.app}/{task.meta.name}' for task in group.holders)) or 'no task'}."
     for copy in volume.copies:
         lag = lag_ms(copy, now_unix_ms)
-        how = "not complete" if lag is None else f"{duration_text(lag)} behind" if lag else "up to date"
-        how = "being removed" if copy.discard else how + (f": {copy.problem}" if copy.problem else "")
-        yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {how}."
+        copy_state = "not complete" if lag is None else f"{duration_text(lag)} behind" if lag else "up to date"
+        copy_state = "being removed" if copy.discard else copy_state + (f": {copy.problem}" if copy.problem else "")
+        yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {copy_state}."
     if snapshots := listed_snapshots(volume):
         yield f"Snapshots: {', '.join(snapshot.name for snapshot in snapshots)}."
     if earlier := [
         entry for entry in entries_of_app(store, volume.meta.tenant, volume.app) if entry.name == volume.meta.name
     ]:
-        listed = [
+        descriptions = [
             f"{entry.id} ({entry.terms.reason}, on {names.get(entry.volume.node_id, 'a removed host')})"
             for entry in earlier
         ]
-        yield f"The trash has other data of it: {names_text(listed, 'entries')}."
+        yield f"The trash has other data of it: {names_text(descriptions, 'entries')}."
     if volume.HasField("failover"):
         yield f"Last failover: {claims.format_failover(volume.failover)}."
     if volume.HasField("failure"):
         yield f"Last failure: {volume.failure.message}."
     if volume.HasField("anonymous"):
         yield "It is anonymous: a task that has to start on another host gets an empty one, and this goes to the trash."
-    elif why := group.why_pinned(by_itself=True):
-        yield f"Its tasks wait when its host is down or drained: {why}."
+    elif reason := group.why_pinned(by_itself=True):
+        yield f"Its tasks wait when its host is down or drained: {reason}."
     elif fails_over(volume.storage):
         refusals = VolumePlacement(draft, nodes).refusals(group, failover=True)
-        stuck = why_no_majority_without(volume.node_id, nodes)
-        able = f"cannot take over: {stuck}" if stuck else "can take over"
-        yield from sorted(f"{names[node_id]} {why or able}." for node_id, why in refusals.items())
+        majority_problem = why_no_majority_without(volume.node_id, nodes)
+        verdict = f"cannot take over: {majority_problem}" if majority_problem else "can take over"
+        yield from sorted(f"{names[node_id]} {reason or verdict}." for node_id, reason in refusals.items())
     if fails_over(volume.storage) and (warning := few_voters_warning(nodes)):
         yield f"Warning: {warning}."
     if down and group.home is not None:

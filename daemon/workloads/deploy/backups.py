@@ -50,14 +50,14 @@ def check_hooks(store: Store, app: control.AppSpec) -> None:
             raise Refused(f"service {name} {problem}")
 
 
-def change_policy(draft: Draft, named: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:
+def change_policy(draft: Draft, volume: Volume, app: control.AppSpec, reply: control.PlanAppReply) -> None:
     """Updates the backup policy of an existing volume and its per-slot volumes."""
-    if (policy := policy_of(app.volumes[named.meta.name])) == policy_of(named):
+    if (policy := policy_of(app.volumes[volume.meta.name])) == policy_of(volume):
         return
     if policy is None:
-        reply.warnings.append(f"volume {named.meta.name} is no longer backed up; its backups are kept")
-    for before in volume_and_slots(named, draft.store.table(Volume).by("app", (named.meta.tenant, named.app))):
-        if before.meta.name == named.meta.name or before.meta.name not in app.volumes:
+        reply.warnings.append(f"volume {volume.meta.name} is no longer backed up; its backups are kept")
+    for before in volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app))):
+        if before.meta.name == volume.meta.name or before.meta.name not in app.volumes:
             if loss := set_policy(draft, before, policy):
                 reply.warnings.append(loss)
             if before.meta.name not in reply.volumes_changed:

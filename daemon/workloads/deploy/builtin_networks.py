@@ -22,22 +22,22 @@ BRIDGE = "bridge"
 def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
     """Returns the app with each built-in network turned into its `network_mode`, and warnings; the same app if it
     names none. Raises Refused if a service combines `host` or `none` with other networks."""
-    named = {key: network.shared_name or key for key, network in app.networks.items() if network.external}
-    named = {key: name for key, name in named.items() if name in (HOST, NONE, BRIDGE)}
-    if not named:
+    builtin = {key: network.shared_name or key for key, network in app.networks.items() if network.external}
+    builtin = {key: name for key, name in builtin.items() if name in (HOST, NONE, BRIDGE)}
+    if not builtin:
         return app, []
     created = {external_name(network) for network in store.table(objects.Network) if network.meta.tenant == tenant}
     warnings = [
         f"networks.{key} is the cluster's network named {name}, not Docker's; for that, write `network_mode: {name}`"
-        for key, name in sorted(named.items())
+        for key, name in sorted(builtin.items())
         if name in created and name != BRIDGE
     ]
-    modes = {key: name for key, name in named.items() if name not in created}
-    settled = deepcopy(app)
+    modes = {key: name for key, name in builtin.items() if name not in created}
+    resolved = deepcopy(app)
     for key in modes:
-        del settled.networks[key]
-    for name in sorted(settled.services):
-        spec = settled.services[name]
+        del resolved.networks[key]
+    for name in sorted(resolved.services):
+        spec = resolved.services[name]
         for key in [key for key in spec.networks if key in modes]:
             if modes[key] != BRIDGE and len(app.services[name].networks) > 1:
                 raise Refused(
@@ -48,12 +48,12 @@ def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) ->
             if modes[key] == HOST:
                 warnings += _use_host_network(name, spec)
             elif modes[key] == BRIDGE:
-                join_bridge(settled, spec)
+                join_bridge(resolved, spec)
         for by_network in (spec.network_aliases, spec.fixed_addresses):
             for key in modes.keys() & by_network.keys():
                 del by_network[key]
                 warnings.append(f"service {name}: aliases and addresses have no effect in the network {modes[key]}")
-    return settled, warnings
+    return resolved, warnings
 
 
 def _use_host_network(name: str, spec: objects.ServiceSpec) -> list[str]:

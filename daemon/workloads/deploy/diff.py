@@ -20,23 +20,26 @@ def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tup
         return [], []
     by_restarts = SERVICE.all_changes(before, after)
     reasons = by_restarts[True]
-    quiet = by_restarts[False]
+    in_place_changes = by_restarts[False]
     if before.http.port != after.http.port:
         reasons.append(f"serves HTTP on port {after.http.port}" if after.http.port else "serves no HTTP")
-    for what in ("networks", "volumes"):
-        was = getattr(before, f"external_{what}")
-        now = getattr(after, f"external_{what}")
-        if not (was or now):
+    for kind in ("networks", "volumes"):
+        old_ids = getattr(before, f"external_{kind}")
+        new_ids = getattr(after, f"external_{kind}")
+        if not (old_ids or new_ids):
             continue
-        moved = sorted(name for name in was.keys() | now.keys() if was.get(name) != now.get(name))
-        reasons += [f"{what[:-1]} {name} now belongs to another app" for name in moved]
+        moved = sorted(name for name in old_ids.keys() | new_ids.keys() if old_ids.get(name) != new_ids.get(name))
+        reasons += [f"{kind[:-1]} {name} now belongs to another app" for name in moved]
     if reasons or task_relevant_spec(before) == task_relevant_spec(after):  # checked last: it copies both specs
-        return reasons, quiet
-    return ["its settings changed"], quiet
+        return reasons, in_place_changes
+    return ["its settings changed"], in_place_changes
 
 
 def outline_of(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
-    """Names the keys and variables that differ between two opened specs. It quotes no value: any may be a password."""
+    """Names the keys and variables that differ between two decrypted specs.
+
+    It quotes no value, since any may be a password.
+    """
     keys = (key for key in SERVICE.changed_keys(before, after) if key not in ("environment", "pull_policy"))
     return [*(f"{key} changed" for key in keys), *variable_changes(before, after)]
 

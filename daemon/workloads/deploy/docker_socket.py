@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 GENERAL = "it shows Docker's containers, and none of Fairway's"
-# Part of an image's name -> what serves the same end.
+# Substrings of an image's name -> what to do instead of mounting the socket.
 _ADVICE: tuple[tuple[tuple[str, ...], str], ...] = (
     (
         ("traefik", "caddy-docker-proxy"),
@@ -33,7 +33,7 @@ _ADVICE: tuple[tuple[tuple[str, ...], str], ...] = (
 def socket_advice(image: str) -> str:
     """Returns what the socket would give this image, and what to do instead."""
     name = image.lower().partition("@")[0]
-    for parts, advice in _ADVICE:
-        if any(part in name for part in parts):
+    for substrings, advice in _ADVICE:
+        if any(substring in name for substring in substrings):
             return f"{GENERAL}; {advice}"
     return GENERAL

@@ -14,7 +14,10 @@ from raft.view import unfiltered
 
 
 def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken."""
+    """Checks the app's exports.
+
+    Raises Refused if a permission is missing, there are too many exports, or the gateway's port is taken.
+    """
     names = [name for name in sorted(app.services) if app.services[name].HasField("export")]
     access = HostAccess(EXPORT)
     requesters = (Requester.deploying(store, tenant, app.name, name) for name in names)

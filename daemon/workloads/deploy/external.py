@@ -34,25 +34,29 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
     services = app.services.values()
     networks = store.table(objects.Network)
     volumes = store.table(objects.Volume).where(is_named)
-    asked_networks = {
+    network_names = {
         name: app.networks[name].shared_name or name
         for name in sorted({name for spec in services for name in spec.networks})
         if name in app.networks and app.networks[name].external
     }
-    asked_volumes = {
+    volume_names = {
         name: app.volumes[name].shared_name or name
         for name in sorted({name for spec in services for name in named_volumes(spec)})
         if name in app.volumes and app.volumes[name].external
     }
-    _check_exist(store, tenant, ("network", objects.Network, asked_networks), ("volume", objects.Volume, asked_volumes))
-    found = {name: _find_part(networks, tenant, "network", name, wanted) for name, wanted in asked_networks.items()}
-    held = {name: _find_part(volumes, tenant, "volume", name, wanted) for name, wanted in asked_volumes.items()}
-    for name, volume in held.items():
+    _check_exist(store, tenant, ("network", objects.Network, network_names), ("volume", objects.Volume, volume_names))
+    external_networks = {
+        name: _find_part(networks, tenant, "network", name, shared_name) for name, shared_name in network_names.items()
+    }
+    external_volumes = {
+        name: _find_part(volumes, tenant, "volume", name, shared_name) for name, shared_name in volume_names.items()
+    }
+    for name, volume in external_volumes.items():
         if volume.removing:
-            why = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
-            raise Refused(f"{why}; deploy again when another is there", Kind.NOT_POSSIBLE)
+            reason = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
+            raise Refused(f"{reason}; deploy again when another is there", Kind.NOT_POSSIBLE)
     for spec in services:
-        _settle_service(spec, found, held)
+        _settle_service(spec, external_networks, external_volumes)
 
 
 def _settle_service(
@@ -67,21 +71,25 @@ def _settle_service(
 
 
 def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
-    """Raises Refused, listing the missing networks and volumes and the commands that create them."""
+    """Checks that the external networks and volumes exist. Raises Refused with the commands that create them."""
     problems = []
     commands = []
-    for what, kind, asked in kinds:
-        present, known = (_external_names(view.table(kind), tenant) for view in (store, caller_view(store)))
-        missing = {name: wanted for name, wanted in asked.items() if wanted not in present}
+    for kind_name, kind, names in kinds:
+        present, visible = (_external_names(view.table(kind), tenant) for view in (store, caller_view(store)))
+        missing = {name: shared_name for name, shared_name in names.items() if shared_name not in present}
         if not missing:
             continue
-        more = f" and {len(known) - NAMES_SHOWN_MAX} more" if len(known) > NAMES_SHOWN_MAX else ""
-        there = f"there are {', '.join(known[:NAMES_SHOWN_MAX])}{more}" if known else f"there is no {what} yet"
-        keys = ", ".join(f"{what}s.{name}" for name in missing)
+        more = f" and {len(visible) - NAMES_SHOWN_MAX} more" if len(visible) > NAMES_SHOWN_MAX else ""
+        existing_note = (
+            f"there are {', '.join(visible[:NAMES_SHOWN_MAX])}{more}" if visible else f"there is no {kind_name} yet"
+        )
+        keys = ", ".join(f"{kind_name}s.{name}" for name in missing)
         (first, *others) = missing.values()
-        complaint = "are external, and no app has them" if others else f"is external, and no app has a {what} {first!r}"
-        problems.append(f"{keys} {complaint} ({there})")
-        commands.append(f"  fairway {what} create {' '.join(dict.fromkeys(missing.values()))}")
+        complaint = (
+            "are external, and no app has them" if others else f"is external, and no app has a {kind_name} {first!r}"
+        )
+        problems.append(f"{keys} {complaint} ({existing_note})")
+        commands.append(f"  fairway {kind_name} create {' '.join(dict.fromkeys(missing.values()))}")
     if problems:
         raise Refused(
             "\n".join([*problems, "to create it outside any app, and deploy again:", *commands])
@@ -95,26 +103,31 @@ def _external_names(parts: Iterable[Any], tenant: str) -> list[str]:
     return sorted(external_name(part) for part in parts if part.meta.tenant == tenant)
 
 
-def _find_part(parts: Iterable[AnyPart], tenant: str, what: str, name: str, wanted: str) -> AnyPart:
+def _find_part(parts: Iterable[AnyPart], tenant: str, kind_name: str, name: str, shared_name: str) -> AnyPart:
     """Returns the network or volume of this name. Raises Refused if there are several."""
-    matching = [part for part in parts if part.meta.tenant == tenant and external_name(part) == wanted]
+    matching = [part for part in parts if part.meta.tenant == tenant and external_name(part) == shared_name]
     if len(matching) > 1:
         owners = names_text(sorted(part.app for part in matching), "apps")
         raise Refused(
-            f"{what}s.{name}: {owners} have a {what} {wanted!r} each; give one of them a `name` of its own",
+            f"{kind_name}s.{name}: {owners} have a {kind_name} {shared_name!r} each; "
+            "give one of them a `name` of its own",
             Kind.CONFLICT,
         )
     return matching[0]
 
 
-def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, wanted: str) -> None:
-    """Raises Refused (CONFLICT) if another network or volume of the tenant already has this name."""
-    if not wanted:
+def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, shared_name: str) -> None:
+    """Checks that no other network or volume of the tenant has this shared name. Raises Refused (CONFLICT)."""
+    if not shared_name:
         return
     for part in parts:
-        if part.meta.tenant == tenant and external_name(part) == wanted and (part.app, part.meta.name) != (app, name):
+        if (
+            part.meta.tenant == tenant
+            and external_name(part) == shared_name
+            and (part.app, part.meta.name) != (app, name)
+        ):
             raise Refused(
-                f"{name} cannot be named {wanted!r}: that is {part.meta.name} of app {part.app}; to use that one, say "
-                "`external: true`, and for one of its own, change or remove `name`",
+                f"{name} cannot be named {shared_name!r}: that is {part.meta.name} of app {part.app}; "
+                "to use that one, say `external: true`, and for one of its own, change or remove `name`",
                 Kind.CONFLICT,
             )

@@ -20,17 +20,22 @@ from spec.app import DEFAULT_TENANT
 
 
 def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """Raises Refused unless the floating addresses are not the cluster's, belong to one tenant, and are allowed."""
-    wanted = {text: name for name in sorted(app.services) for text in app.services[name].floating_addresses}
-    if not wanted:
+    """Checks the app's floating addresses.
+
+    Raises Refused unless they are not the cluster's, belong to one tenant, and are allowed.
+    """
+    services_by_address = {
+        floating_ip: name for name in sorted(app.services) for floating_ip in app.services[name].floating_addresses
+    }
+    if not services_by_address:
         return
-    of_cluster = {address.ip for address in unfiltered(store).table(ClusterAddress)}
-    for text, name in wanted.items():
-        if refusal := floating_refusal(store, text):
+    cluster_addresses = {address.ip for address in unfiltered(store).table(ClusterAddress)}
+    for floating_ip, name in services_by_address.items():
+        if refusal := floating_refusal(store, floating_ip):
             raise Refused(f"service {name}: {refusal}")
-        if text in of_cluster:
+        if floating_ip in cluster_addresses:
             problem = "is an address of the cluster; routes and published ports answer there without this key"
-            raise Refused(f"service {name}: {text} {problem}", Kind.CONFLICT)
+            raise Refused(f"service {name}: {floating_ip} {problem}", Kind.CONFLICT)
     check_address_grants(store, tenant, app.services)
     _check_allowed(store, app, tenant)
 
@@ -39,9 +44,9 @@ def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Checks the permissions of new addresses only, so that no upgrade or new limit blocks a service's next deploy."""
     problems = []
     commands = []
-    of_app = Requester.deploying(store, tenant, app.name, "")
+    app_requester = Requester.deploying(store, tenant, app.name, "")
     for name in sorted(app.services):
-        requester = replace(of_app, service=name)
+        requester = replace(app_requester, service=name)
         limits = (permission for permission in permissions_of(store) if permission.kind == ADDRESS and permission.limit)
         if (
             not is_strict(store)
@@ -71,23 +76,23 @@ def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
 
 def _not_allowed(store: Store, requester: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
     """Returns the addresses that lack a permission. For an isolated tenant, its grant is the permission."""
-    asked = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
-    if not asked or isolated_tenant(store, requester.tenant) is not None:
+    required = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
+    if not required or isolated_tenant(store, requester.tenant) is not None:
         return []
-    return denied_access(asked, requester, "", None, permissions_of(store))
+    return denied_access(required, requester, "", None, permissions_of(store))
 
 
 def check_fixed_addresses(store: Store, app: control.AppSpec) -> None:
-    """Raises Refused (INVALID) for addresses that the cluster itself uses."""
-    wanted = [
+    """Checks that no fixed address is one that the cluster assigns itself. Raises Refused (INVALID)."""
+    fixed_addresses = [
         (name, address)
         for name in sorted(app.services)
         for addresses in app.services[name].fixed_addresses.values()
         for address in addresses.values
     ]
-    if not wanted:
+    if not fixed_addresses:
         return
     for cluster in store.table(objects.Cluster):
-        for name, address in wanted:
+        for name, address in fixed_addresses:
             if is_in(address, pools_of(cluster.network)):
                 raise Refused(f"service {name}: {address} is one of the addresses that the cluster assigns itself")

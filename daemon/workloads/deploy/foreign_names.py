@@ -18,28 +18,28 @@ from spec.http.files import all_files
 
 
 def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
-    """Yields the warnings for an app whose external parts are resolved."""
-    if parts := set(_parts(store, app.services.values())):
+    """Yields the warnings for an app whose external networks, volumes and files are resolved."""
+    if externals := set(_external_objects(store, app.services.values())):
         before = store.table(objects.Service).by("app", (tenant, app.name))
-        parts.difference_update(_parts(store, (service.spec for service in before)))
-    for word, name, owner in sorted(parts):
+        externals.difference_update(_external_objects(store, (service.spec for service in before)))
+    for kind_name, name, owner in sorted(externals):
         names_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
         if owner in ("", app.name) or names_owner:
             continue
-        if word in ("secret", "config") or _has_own_grant(store, tenant, owner):
-            yield f"the external {word} {name} belongs to app {owner}, so whoever deploys that app controls it"
-    yield from _of_previews(caller_view(store), tenant, app)
+        if kind_name in ("secret", "config") or _has_own_grant(store, tenant, owner):
+            yield f"the external {kind_name} {name} belongs to app {owner}, so whoever deploys that app controls it"
+    yield from _preview_warnings(caller_view(store), tenant, app)
 
 
-def _parts(store: Store, specs: Iterable[objects.ServiceSpec]) -> Iterator[tuple[str, str, str]]:
+def _external_objects(store: Store, specs: Iterable[objects.ServiceSpec]) -> Iterator[tuple[str, str, str]]:
     """Yields the kind, name and app of each stored file, external volume and external network in use."""
     for spec in specs:
         for file in filter(None, (store.get(objects.TaskFile, file.file_id) for file in all_files(spec))):
             yield format_file_kind(file.kind), file.meta.name, file.app
         kinds: Any = (objects.Volume, spec.external_volumes), (objects.Network, spec.external_networks)
         for kind, ids in kinds:
-            for part in filter(None, (store.get(kind, part_id) for part_id in ids.values())):
-                yield kind.__name__.lower(), external_name(part), part.app
+            for stored in filter(None, (store.get(kind, object_id) for object_id in ids.values())):
+                yield kind.__name__.lower(), external_name(stored), stored.app
 
 
 def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
@@ -47,7 +47,7 @@ def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
     return any(grant.app and grant.tenant == tenant and covers_app(grant.app, app) for grant in grants)
 
 
-def _of_previews(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
+def _preview_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
     hosts = {host for spec in app.services.values() for route in spec.http.routes for host in route.hosts}
     if hosts:
         for service in routed_services(store):

@@ -24,8 +24,11 @@ FindImage = Callable[[str], objects.Image | None]
 
 @dataclass(frozen=True)
 class Pins:
-    """Holds the digests that image names stand for in one deploy. `renames`: they do so for the app from now on.
-    `own`: the names that must not follow the tenant's image of that name."""
+    """Holds the digests that image names stand for in one deploy.
+
+    With `renames`, the names keep these digests for the app after the deploy. `own` has the names that must not follow
+    the tenant's image of that name.
+    """
 
     digests: Mapping[str, str] = field(default_factory=dict)
     renames: bool = False
@@ -43,19 +46,19 @@ def image_finder(draft: Draft, app: control.AppSpec, pins: Pins, to_build: Colle
     tenant = app.tenant or DEFAULT_TENANT
     scopes = app_scopes(store, tenant, app.name)
     pinned = {}
-    to_name = {}
+    new_names = {}
     for name in sorted({image for _, image, _, _ in _images(app)}.intersection(pins.digests)):
         digest = pins.digests[name]
-        own = image_of_digest(store, scopes, digest)
+        app_image = image_of_digest(store, scopes, digest)
         others = (image for image in caller_view(store).table(objects.Image).by("manifest", digest))
-        image = own or next((other for other in others if pins.renames and other.meta.tenant == tenant), None)
+        image = app_image or next((other for other in others if pins.renames and other.meta.tenant == tenant), None)
         if image is None or is_project_files(image.meta.name):
             raise Refused(f"image {name} ({digest[:80]}) is no longer in the cluster; deploy again", Kind.NOT_FOUND)
-        named = find_image(store, scopes[:1] if name in pins.own else scopes, name)
-        if own is None or (pins.renames and (named is None or named.manifest_digest != digest)):
-            to_name[valid_reference(name)] = image
+        current_image = find_image(store, scopes[:1] if name in pins.own else scopes, name)
+        if app_image is None or (pins.renames and (current_image is None or current_image.manifest_digest != digest)):
+            new_names[valid_reference(name)] = image
         pinned[name] = image
-    plan_names(draft, Importer(tenant, scopes[:1]), to_name)
+    plan_names(draft, Importer(tenant, scopes[:1]), new_names)
     return cache(
         lambda name: pinned.get(name) or find_image(caller_view(store) if name in to_build else store, scopes, name)
     )
@@ -85,15 +88,15 @@ def note_images(
 
 
 def check_origins(store: Store, app: control.AppSpec, to_build: Collection[str] | None, find: FindImage) -> None:
-    """Raises Refused where an image is not from a registry that the tenant is limited to."""
+    """Checks that each image is from a registry that the tenant may use. Raises Refused."""
     tenant = app.tenant or DEFAULT_TENANT
     for name, image, description, policy in _images(app):
         if image in (to_build or ()):
             origin = LOCAL_REGISTRY
-        elif found := find(image):
-            origin = origin_of(found)
+        elif stored_image := find(image):
+            origin = origin_of(stored_image)
         elif policy == objects.PULL_POLICY_NEVER or allows(store, tenant, LOCAL_REGISTRY):
-            continue  # it is checked when it comes
+            continue  # the image is checked when it is loaded or pulled
         else:
             origin = repository_of(image)
         check_origin(store, tenant, f"service {name}: {description}", origin)

@@ -1,8 +1,8 @@
-"""Finds the host access that a service gets implicitly: by joining another service, by high limits, or by a log
-receiver at a host's address. Pure.
+"""Finds the host access that a service gets implicitly. Pure.
 
-Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the
-permission.
+It gets such access by joining another service, by high limits, or by a log receiver at a host's address.
+
+Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the permission.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from runtime.oci.kernel_shares import SHARES_DEFAULT, SHARES_PER_CORE
 from spec.sharing import owner_of_tasks
 from spec.tenants import LOCKED_MEMORY_BYTES_DEFAULT, ceilings_of
 
-PIDS_MAX = 32_768  # without a permission
+PIDS_MAX = 32_768  # the highest process limit that needs no permission
 # Ulimit -> the highest value that needs no permission, and the capability that has the same effect.
 _ULIMITS_MAX = {
     "rtprio": (0, "SYS_NICE"),
@@ -55,27 +55,27 @@ class MissingPermission:
 def missing_implied_permissions(store: Store, app: control.AppSpec, name: str) -> list[MissingPermission]:
     """Returns the implied permissions that are missing on any host that may run the service."""
     tenant = isolated_tenant(store, app.tenant)
-    asked = implied_access(store, tenant, app.services[name], app.services)
-    if not asked:
+    implied = implied_access(store, tenant, app.services[name], app.services)
+    if not implied:
         return []
     requester = Requester.deploying(store, app.tenant, app.name, name)
     permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
     nodes = [node for node in nodes if not host_refusal(node, requester.tenant)] or nodes
     for service_name in filter(app.services.__contains__, (name, owner_of_tasks(app.services[name])[1])):
-        own = required_access(app.services[service_name].container)
-        wanted = constraints.parse_all(app.services[service_name].constraints)
+        explicit = required_access(app.services[service_name].container)
+        placement = constraints.parse_all(app.services[service_name].constraints)
         nodes = [
             node
             for node in nodes
-            if constraints.first_refusal(wanted, node) is None
-            and not denied_on_node(node, own, replace(requester, service=service_name), permissions)
+            if constraints.first_refusal(placement, node) is None
+            and not denied_on_node(node, explicit, replace(requester, service=service_name), permissions)
         ] or nodes
-    missing = {access for node in nodes for access in denied_on_node(node, asked, requester, permissions)}
+    missing = {access for node in nodes for access in denied_on_node(node, implied, requester, permissions)}
     deployed = deployed_specs(store, requester)
     tolerant = name in deployed and not is_strict(store) and not requester.is_strict
-    had = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
-    return [MissingPermission(access, access in had) for access in asked if access in missing]
+    deployed_access = implied_access(store, tenant, deployed[name], deployed) if tolerant else []
+    return [MissingPermission(access, access in deployed_access) for access in implied if access in missing]
 
 
 def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
@@ -86,20 +86,20 @@ def implied_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[
 
 
 def check_debug(store: Store, task: objects.Task) -> None:
-    """Raises Refused (DENIED) unless a debug container may join the task's namespaces and trace its processes."""
+    """Checks that a debug container may join the task's namespaces and trace its processes. Raises Refused (DENIED)."""
     requester = Requester.of(task)
     container = spec_of(task).container
     deployed = deployed_specs(store, requester)
-    asked = (
+    required = (
         [*_reachable(container), *_access_by_joining(container, deployed)]
         if is_strict(store) or requester.is_strict
         else []
     )
     owner = deployed.get(container.sharing.processes, spec_of(task)).container
     if owner.host_processes and not container.privileged:
-        asked.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
+        required.append(HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"))
     node = store.get(objects.Node, task.node_id) or objects.Node()
-    if missing := denied_on_node(node, asked, requester, permissions_of(store)):
+    if missing := denied_on_node(node, required, requester, permissions_of(store)):
         needed = " or ".join(
             f"{access.description} (`{access.command(requester)}`)" for access in dict.fromkeys(missing)
         )
@@ -116,18 +116,20 @@ def implied_access(
 ) -> list[HostAccess]:
     """Returns the distinct implied permissions, without the explicit ones. `tenant` is None unless it is isolated."""
     container = spec.container
-    found = [*_access_by_joining(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
+    implied = [*_access_by_joining(container, others), *(() if container.privileged else _high_limits(spec, tenant))]
     receiver = log_receivers.receiver_of(container.logging)
     if receiver is not None and (address := address_in(receiver.host)) is not None:
-        owned = (
+        host_addresses = (
             address for node in store.table(objects.Node) for address in (node.address, *node.description.addresses)
         )
         # The host dials the receiver, and it reaches the tasks of all tenants.
         pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
-        if address in map(address_in, owned) or ((tenant or isolated_tenants(store)) and is_in(receiver.host, pools)):
-            found.append(HostAccess(LOG_RECEIVER, str(receiver)))
-    named = required_access(container) if found else ()
-    return [access for access in dict.fromkeys(found) if access not in named]
+        if address in map(address_in, host_addresses) or (
+            (tenant or isolated_tenants(store)) and is_in(receiver.host, pools)
+        ):
+            implied.append(HostAccess(LOG_RECEIVER, str(receiver)))
+    explicit = required_access(container) if implied else ()
+    return [access for access in dict.fromkeys(implied) if access not in explicit]
 
 
 def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
@@ -153,24 +155,28 @@ def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> It
     """Yields the capabilities that high resource limits amount to. An isolated tenant has its own ceilings."""
     ceilings = {} if tenant is None else ceilings_of(tenant)
 
-    def beyond(name: str, value: int, highest: int, capability: str, why: str) -> Iterator[HostAccess]:
+    def access_if_above(name: str, value: int, highest: int, capability: str, reason: str) -> Iterator[HostAccess]:
         if not 0 <= value <= ceilings.get(name, highest):
             yield HostAccess(
-                CAPABILITY, capability, why=why, ceiling=f"--max-{name} {value}" * (name in ceilings and value > 0)
+                CAPABILITY, capability, why=reason, ceiling=f"--max-{name} {value}" * (name in ceilings and value > 0)
             )
 
     for limit in spec.container.ulimits:
         if limit.name in _ULIMITS_MAX:
-            yield from beyond(
+            yield from access_if_above(
                 limit.name, limit.hard, *_ULIMITS_MAX[limit.name], f"for the ulimit {limit.name}={limit.hard}"
             )
-    why = f"for more than {ceilings.get('processes', PIDS_MAX)} processes"
-    yield from beyond("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", why)
+    reason = f"for more than {ceilings.get('processes', PIDS_MAX)} processes"
+    yield from access_if_above("processes", spec.resources.pids_limit, PIDS_MAX, "SYS_RESOURCE", reason)
     if tenant is None:
         return
     shares = spec.container.shares
     resources = spec.resources
-    fair = SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000  # what it has without cpu_shares
-    yield from beyond("cpu_shares", shares.cpu_shares, fair, "SYS_NICE", f"for cpu_shares above {fair}")
+    default_shares = (
+        SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000
+    )  # what it has without cpu_shares
+    yield from access_if_above(
+        "cpu_shares", shares.cpu_shares, default_shares, "SYS_NICE", f"for cpu_shares above {default_shares}"
+    )
     if memory_bytes := resources.memory_limit_bytes:
-        yield from beyond("swap", shares.swap_bytes, memory_bytes, "SYS_RESOURCE", "for more swap than memory")
+        yield from access_if_above("swap", shares.swap_bytes, memory_bytes, "SYS_RESOURCE", "for more swap than memory")

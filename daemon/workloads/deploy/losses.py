@@ -16,7 +16,10 @@ from spec.http.service import ANY_HOST
 
 
 def losses_of(draft: Draft, app: App, specs: Specs, cipher: VariableCipher, *, whole_app: bool) -> Iterator[Loss]:
-    """Compares the stored services with `specs`, whose deploy the draft has. `whole_app`: it removes all others."""
+    """Yields the losses, by comparing the stored services with `specs`, whose deploy is in the draft.
+
+    `whole_app` means that the deploy removes all other services.
+    """
     if not (stored := services_of(draft.store, app)):
         return
     yield from data_losses(draft.store, app.meta.tenant, app.meta.name, specs, whole_app=whole_app)
@@ -32,11 +35,14 @@ def losses_of(draft: Draft, app: App, specs: Specs, cipher: VariableCipher, *, w
 
 
 def _domains(before: Specs, after: Iterable[ServiceSpec]) -> Iterator[Loss]:
-    """Counts a name as kept if a wildcard covers it. A route for all names does not: it gets no certificate for it."""
-    kept = {host for spec in after for host in _hosts(spec)}
-    served = {host: name for name, spec in before.items() for host in _hosts(spec) - kept}
-    for host, name in sorted(served.items()):
-        if kept.isdisjoint(names_covering(host)):
+    """Yields the domains that lose their last route.
+
+    A domain is kept if a wildcard covers it. A route for all names does not count, since it gets no certificate for it.
+    """
+    remaining = {host for spec in after for host in _hosts(spec)}
+    dropped = {host: name for name, spec in before.items() for host in _hosts(spec) - remaining}
+    for host, name in sorted(dropped.items()):
+        if remaining.isdisjoint(names_covering(host)):
             message = f"service {name}: {host} loses its last route in this app"
             yield Loss(kind=Loss.KIND_DOMAIN, service=name, name=host, message=message)
 

@@ -18,12 +18,12 @@ def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppRepl
     tenant = app.tenant or DEFAULT_TENANT
     table = draft.store.table(objects.Network)
     used = {name for spec in app.services.values() for name in spec.networks if name not in spec.external_networks}
-    known = {network.meta.name: network for network in table.by("app", (tenant, app.name))}
+    existing = {network.meta.name: network for network in table.by("app", (tenant, app.name))}
     for name in sorted(used):
         spec = app.networks[name] if name in app.networks else control.NetworkSpec()
         check_shared_name(table, tenant, app.name, name, spec.shared_name)
-        if name in known:
-            network = draft.edit(known[name])
+        if name in existing:
+            network = draft.edit(existing[name])
         else:
             network = objects.Network(meta=new_meta(draft, tenant, name), app=app.name)
             lease, network.ordinal = draft.leases.network_ordinal(network.meta.id)
@@ -36,9 +36,9 @@ def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppRepl
         network.closed = spec.closed
         network.shared_name = spec.shared_name
         set_labels(network.meta, spec.labels)
-    if leaving := known.keys() - used:
-        elsewhere = external_ids(draft.store)
-        reply.networks_removed.extend(name for name in sorted(leaving) if known[name].meta.id not in elsewhere)
+    if unused := existing.keys() - used:
+        external_users = external_ids(draft.store)
+        reply.networks_removed.extend(name for name in sorted(unused) if existing[name].meta.id not in external_users)
 
 
 def new_meta(draft: Draft, tenant: str, name: str, labels: Mapping[str, str] | None = None) -> objects.Meta:

@@ -1,6 +1,8 @@
-"""Gives the drafted changes of an app their order, by setting the `Transition` of its services. Pure.
+"""Orders the drafted changes of an app, by setting the `Transition` of its services. Pure.
 
-Only what has something to wait for is held back. A deploy that overtakes another one keeps what is in force then.
+Only a change that has something to wait for is held back. A *retiring* service is one that the new release lacks, but
+that stays until the *switch*, when routes, ports and schedules pass to the new services. A deploy that overtakes
+another one keeps what is in force at that time.
 """
 
 from __future__ import annotations
@@ -31,7 +33,8 @@ from spec.http.service import INGRESS_PORTS
 class Order:
     """Orders the steps of a deploy.
 
-    `app` is the draft's own. `named` are the services that the deploy has, and `dropped` those that it removes.
+    `app` is the draft's editable copy. `named` are the services that the deploy has, and `dropped` those that it
+    removes.
     """
 
     draft: Draft
@@ -104,29 +107,30 @@ class Order:
         current = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)
         return name in self._unfinished or not any(serving(task) or done_well(task) for task in current)
 
-    def _is_at_work(self, service: Service) -> bool:
+    def _has_active_task(self, service: Service) -> bool:
         return any(assigned(task) and not ended(task) for task in self.draft.tasks_of(service.meta.id))
 
     def _let_finish(self, before: Service) -> None:
+        """Lets a running one-time task of a replaced or removed service finish, by marking it as a migration."""
         after = self._staying.get(before.meta.name)
         if (
             (after is None or self._has_new_version(after))
-            and self._is_at_work(before)
+            and self._has_active_task(before)
             and runs_once(self.draft, before)
         ):
             self.draft.edit(before).migration_generation = before.generation
 
     def _must_stay(self, service: Service) -> bool:
         """Returns whether a service that the release lacks is still needed."""
-        if service.stopped or any(_excludes(service.spec, other.spec) for other in self._staying.values()):
+        if service.stopped or any(_conflicts(service.spec, other.spec) for other in self._staying.values()):
             return False
         tasks = self.draft.tasks_of(service.meta.id)
         if runs_once(self.draft, service) or service.skipped:
             has_failed = any(wanted(task) and ended(task) and not done_well(task) for task in tasks)
-            return self._is_at_work(service) or (self.is_rollback and has_failed)  # for its log
+            return self._has_active_task(service) or (self.is_rollback and has_failed)  # for its log
         if service.spec.HasField("schedule"):
             return bool(self._starting) or (
-                self._is_at_work(service) and has_timely_run(service, self.draft.now_unix_ms)
+                self._has_active_task(service) and has_timely_run(service, self.draft.now_unix_ms)
             )
         spec = as_published(service).spec
         is_in_use = any(map(serving, tasks)) or bool(spec.http.routes) or any(map(is_balanced, spec.ports))
@@ -192,20 +196,20 @@ class Order:
         A renamed service must never run beside itself on the same data. Nor may a renamed job, which stays paused.
         """
         name = service.meta.name
-        known = service.transition.predecessors
+        predecessors = service.transition.predecessors
         before = self._before.get(name, Service())
-        gained = _held_alone(service.spec) - _held_alone(before.spec)
+        gained = _exclusive_resources(service.spec) - _exclusive_resources(before.spec)
         if is_job(service.spec) or name in self._migrations:
             gained = set()
         servers = (
             other for other in self._leaving.values() if not (is_job(other.spec) or runs_once(self.draft, other))
         )
-        found = {server.meta.name for server in servers if gained & _held_alone(server.spec)}
+        replaced = {server.meta.name for server in servers if gained & _exclusive_resources(server.spec)}
         for old in self._leaving.values():
             if name not in self._before and _is_same_job(old.spec, service.spec):
-                found.add(old.meta.name)
+                replaced.add(old.meta.name)
                 service.schedule_paused |= old.schedule_paused
-        known[:] = sorted(found.union(known) - self._staying.keys())
+        predecessors[:] = sorted(replaced.union(predecessors) - self._staying.keys())
 
     def _start_after(self, giver: Service, taker: str) -> None:
         """Keeps the version that serves a route until another service can take the route over."""
@@ -215,41 +219,43 @@ class Order:
             self._needs[name].add(taker)
 
 
-def _has_same_image(one: Service, other: Service) -> bool:
-    return one.spec.container.image == other.spec.container.image or "" != one.image_digest == other.image_digest
+def _has_same_image(service: Service, other: Service) -> bool:
+    return (
+        service.spec.container.image == other.spec.container.image or "" != service.image_digest == other.image_digest
+    )
 
 
-def _is_same_job(one: ServiceSpec, other: ServiceSpec) -> bool:
-    is_same_program = _repository(one) == _repository(other) and one.container.command == other.container.command
-    return one.HasField("schedule") and other.HasField("schedule") and is_same_program
+def _is_same_job(spec: ServiceSpec, other: ServiceSpec) -> bool:
+    is_same_program = _repository(spec) == _repository(other) and spec.container.command == other.container.command
+    return spec.HasField("schedule") and other.HasField("schedule") and is_same_program
 
 
 def _repository(spec: ServiceSpec) -> str:
     return spec.container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
 
 
-def _held_alone(spec: ServiceSpec) -> set[tuple[str, str]]:
+def _exclusive_resources(spec: ServiceSpec) -> set[tuple[str, str]]:
     """Returns what a task may be unable to share with a second copy of its program."""
     container = spec.container
-    held = {("volume", mount.source) for mount in named_mounts(spec) if not mount.read_only}
-    held.update(("path", path) for path in data_mounts(spec))
+    resources = {("volume", mount.source) for mount in named_mounts(spec) if not mount.read_only}
+    resources.update(("path", path) for path in data_mounts(spec))
     if container.host_network or container.network_of:
-        held.add(("network", container.network_of))
+        resources.add(("network", container.network_of))
     if spec.update.order == UPDATE_ORDER_STOP_FIRST or container.devices:
-        held.add(("program", _repository(spec)))
-    return held
+        resources.add(("program", _repository(spec)))
+    return resources
 
 
-def _excludes(old: ServiceSpec, new: ServiceSpec) -> bool:
+def _conflicts(old: ServiceSpec, new: ServiceSpec) -> bool:
     """Returns whether both claim an address or port that cannot be switched from one to the other."""
     if _addresses(old) & _addresses(new):
         return True
-    for one, other in ((old, new), (new, old)):
-        if one.http.routes and any((port.protocol, port.published) in INGRESS_PORTS for port in other.ports):
+    for spec, other in ((old, new), (new, old)):
+        if spec.http.routes and any((port.protocol, port.published) in INGRESS_PORTS for port in other.ports):
             return True
-    wanted_ports = {host_port(port)[:2]: port for port in new.ports if port.published}
-    pairs = ((port, wanted_ports[key]) for port in old.ports if (key := host_port(port)[:2]) in wanted_ports)
-    return any(is_balanced(mine) != is_balanced(theirs) for mine, theirs in pairs)
+    new_ports = {host_port(port)[:2]: port for port in new.ports if port.published}
+    pairs = ((port, new_ports[key]) for port in old.ports if (key := host_port(port)[:2]) in new_ports)
+    return any(is_balanced(old_port) != is_balanced(new_port) for old_port, new_port in pairs)
 
 
 def _addresses(spec: ServiceSpec) -> set[str]:

@@ -15,48 +15,48 @@ REMEMBERED_MAX = 16  # fingerprints of each kind
 
 
 def same_project(
-    known: objects.Origin,
-    given: objects.Origin,
+    stored: objects.Origin,
+    incoming: objects.Origin,
     running: Mapping[str, objects.ServiceSpec],
-    asked: Mapping[str, objects.ServiceSpec],
+    requested: Mapping[str, objects.ServiceSpec],
 ) -> bool:
-    """Returns whether both origins are one project, and True if that is unknown. `running` and `asked` hold the
+    """Returns whether both origins are one project, and True if that is unknown. `running` and `requested` hold the
     app's current and requested services, by name."""
-    if not known.folders or not given.folders:
+    if not stored.folders or not incoming.folders:
         return True
-    if _common(known.folders, given.folders):
+    if _common(stored.folders, incoming.folders):
         return True
-    both_in_git = bool(known.repositories and given.repositories)
-    if given.named:
-        return not both_in_git or _common(known.repositories, given.repositories)
-    if both_in_git or (known.machine and known.machine == given.machine):
+    both_in_git = bool(stored.repositories and incoming.repositories)
+    if incoming.named:
+        return not both_in_git or _common(stored.repositories, incoming.repositories)
+    if both_in_git or (stored.machine and stored.machine == incoming.machine):
         return False
-    return _mostly_the_same(running, asked)
+    return _mostly_the_same(running, requested)
 
 
-def merge_origins(known: objects.Origin, given: objects.Origin) -> objects.Origin:
+def merge_origins(stored: objects.Origin, incoming: objects.Origin) -> objects.Origin:
     """Merges the origins after another deploy of the same project, newest first."""
     return objects.Origin(
-        named=given.named,
-        repositories=_newest(given.repositories, known.repositories),
-        folders=_newest(given.folders, known.folders),
-        machine=given.machine,
+        named=incoming.named,
+        repositories=_newest(incoming.repositories, stored.repositories),
+        folders=_newest(incoming.folders, stored.folders),
+        machine=incoming.machine,
     )
 
 
-def _newest(given: Iterable[str], known: Iterable[str]) -> list[str]:
-    return list(dict.fromkeys([*given, *known]))[:REMEMBERED_MAX]
+def _newest(incoming: Iterable[str], stored: Iterable[str]) -> list[str]:
+    return list(dict.fromkeys([*incoming, *stored]))[:REMEMBERED_MAX]
 
 
-def _common(one: Iterable[str], other: Iterable[str]) -> bool:
-    return not set(one).isdisjoint(other)
+def _common(first: Iterable[str], second: Iterable[str]) -> bool:
+    return not set(first).isdisjoint(second)
 
 
-def _mostly_the_same(one: Mapping[str, objects.ServiceSpec], other: Mapping[str, objects.ServiceSpec]) -> bool:
+def _mostly_the_same(first: Mapping[str, objects.ServiceSpec], second: Mapping[str, objects.ServiceSpec]) -> bool:
     """Returns whether over half of all services are in both, with the same image apart from its tag."""
-    images = {name: _repository(spec.container.image) for name, spec in one.items()}
-    common = sum(images.get(name) == _repository(spec.container.image) for name, spec in other.items())
-    return 2 * common > len(one.keys() | other.keys())
+    images = {name: _repository(spec.container.image) for name, spec in first.items()}
+    common = sum(images.get(name) == _repository(spec.container.image) for name, spec in second.items())
+    return 2 * common > len(first.keys() | second.keys())
 
 
 def _repository(image: str) -> str:

@@ -35,7 +35,7 @@ from spec.volumes.remotes import remote_warnings
 from storage.bind_mounts import is_docker_socket, is_harmless
 
 SHOWN_MAX = 50
-# Their power does not end at the namespaces of a container (capabilities(7)).
+# Capabilities whose effect reaches beyond a container's namespaces (capabilities(7)).
 HOST_CAPABILITIES = (ALL_CAPABILITIES, "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO", "DAC_READ_SEARCH", "BPF")
 
 
@@ -43,8 +43,8 @@ def check_earlier_versions(store: Store, app: control.AppSpec, running: Mapping[
     """Checks the services of a rollback that need host access which their running versions do not have."""
 
     def needs_more(name: str) -> bool:
-        has = required_access(running[name].spec.container) if name in running else ()
-        return any(access not in has for access in required_access(app.services[name].container))
+        current_access = required_access(running[name].spec.container) if name in running else ()
+        return any(access not in current_access for access in required_access(app.services[name].container))
 
     check_permissions(store, app, list(filter(needs_more, app.services)), "roll back")
 
@@ -52,30 +52,31 @@ def check_earlier_versions(store: Store, app: control.AppSpec, running: Mapping[
 def check_permissions(
     store: Store, app: control.AppSpec, names: Collection[str] | None = None, command: str = "deploy"
 ) -> None:
-    """Raises Refused (DENIED) with all that is missing for the services, each with the command that allows it."""
+    """Checks the services' host access. Raises Refused (DENIED) with each missing permission and the command for it."""
     nodes = list(store.table(objects.Node))
     permissions = permissions_of(store)
     missing: list[str] = []
-    allowing: list[tuple[HostAccess, Requester, str]] = []
-    of_app = Requester.deploying(store, app.tenant, app.name, "")
+    needed_grants: list[tuple[HostAccess, Requester, str]] = []
+    app_requester = Requester.deploying(store, app.tenant, app.name, "")
     for name in sorted(app.services if names is None else names):
         spec = app.services[name]
-        requester = replace(of_app, service=name)
-        node, lacking = _closest_host(nodes, spec, requester, permissions)
-        for access in lacking:
+        requester = replace(app_requester, service=name)
+        node, denied = _closest_host(nodes, spec, requester, permissions)
+        for access in denied:
             missing.append(f"service {name} wants to {access.description}")
-            allowing.append((access, requester, node if access.kind in PATHS and len(nodes) > 1 else ""))
+            needed_grants.append((access, requester, node if access.kind in PATHS and len(nodes) > 1 else ""))
         for missing_permission in missing_implied_permissions(store, app, name):
             if not missing_permission.tolerated:
                 missing.append(f"service {name} wants to {missing_permission.ask.description}")
-                allowing.append((missing_permission.ask, requester, ""))
+                needed_grants.append((missing_permission.ask, requester, ""))
     if not missing:
         return
     commands = [
-        host_access.command(asker, node)
-        for host_access, asker, node in allowing
+        host_access.command(grant_requester, node)
+        for host_access, grant_requester, node in needed_grants
         if not any(
-            covers(other, host_access) and other != host_access and place == node for other, _, place in allowing
+            covers(other, host_access) and other != host_access and other_node == node
+            for other, _, other_node in needed_grants
         )
     ]
     lines = ["no host allows this yet:", *(f"  {line}" for line in missing[:SHOWN_MAX])]
@@ -96,10 +97,10 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
         return app
     if (app.tenant or DEFAULT_TENANT) in Strictness(store):
         return app
-    settled = deepcopy(app)
+    resolved = deepcopy(app)
     for name in unconfined:
-        settled.services[name].container.apparmor_profile = ""
-    return settled
+        resolved.services[name].container.apparmor_profile = ""
+    return resolved
 
 
 def _closest_host(
@@ -109,31 +110,31 @@ def _closest_host(
     permissions: Sequence[objects.Permission],
 ) -> tuple[str, list[HostAccess]]:
     """Returns the name of the host that lacks the fewest of the service's permissions, and those it lacks."""
-    asked = required_access(spec.container)
-    if not asked or not nodes:
+    required = required_access(spec.container)
+    if not required or not nodes:
         return "", []
-    wanted = constraints.parse_all(spec.constraints)
+    placement = constraints.parse_all(spec.constraints)
     nodes = [node for node in nodes if not host_refusal(node, requester.tenant)] or nodes
-    possible = [node for node in nodes if constraints.first_refusal(wanted, node) is None] or nodes
-    found = []
-    for node in possible:
-        missing = denied_on_node(node, asked, requester, permissions)
+    candidates = [node for node in nodes if constraints.first_refusal(placement, node) is None] or nodes
+    denials = []
+    for node in candidates:
+        missing = denied_on_node(node, required, requester, permissions)
         if not missing:
             return "", []
-        found.append((node.meta.name, missing))
-    return min(found, key=lambda item: (len(item[1]), item[0]))
+        denials.append((node.meta.name, missing))
+    return min(denials, key=lambda item: (len(item[1]), item[0]))
 
 
 def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     """Yields a warning for each kind of host access that is granted only because no operator has limited it."""
-    asked = [access for access in required_access(app.services[name].container) if access.kind in LIMITED]
-    if not asked or (requester := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
+    required = [access for access in required_access(app.services[name].container) if access.kind in LIMITED]
+    if not required or (requester := Requester.deploying(store, app.tenant, app.name, name)).is_strict:
         return
-    decided = {
+    configured_kinds = {
         permission.kind for permission in permissions_of(store) if applies(permission, requester, permission.node_id)
     }
-    for host_access in asked:
-        if host_access.kind not in decided and (
+    for host_access in required:
+        if host_access.kind not in configured_kinds and (
             host_access.kind != CAPABILITY or host_access.value in HOST_CAPABILITIES
         ):
             yield (

@@ -1,6 +1,6 @@
 """Plans a deploy: compares the requested app with the store, drafts the changes and describes them. Pure.
 
-services.py and networks.py plan those parts, also for a rollback. Volumes outlive their services.
+services.py and networks.py plan the services and networks, also for a rollback. Volumes outlive their services.
 """
 
 from __future__ import annotations
@@ -83,15 +83,15 @@ def plan_deploy(
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
     """
     store = draft.store
-    asked, of_networks = resolve_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
-    written = app
-    app = resolve_port_ranges(store, asked, app.tenant or DEFAULT_TENANT)
-    if not checked or app is not written:
+    requested, network_warnings = resolve_builtin_networks(store, app, app.tenant or DEFAULT_TENANT)
+    original = app
+    app = resolve_port_ranges(store, requested, app.tenant or DEFAULT_TENANT)
+    if not checked or app is not original:
         check_app(app)
-    whole = app = settle_volume_options(app, KeyPath(Diagnostics()))
+    full_app = app = settle_volume_options(app, KeyPath(Diagnostics()))
     if only:
-        _check_part(draft, app, only)
-        asked = part_of(asked, only)
+        _check_partial_deploy(draft, app, only)
+        requested = part_of(requested, only)
         app = part_of(app, only)
     app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
@@ -104,7 +104,7 @@ def plan_deploy(
     check_hooks(store, app)
     find_image = image_finder(draft, app, pins, images_to_build or ())
     check_origins(store, app, images_to_build, find_image)
-    deploy = _Deploy(draft, app, whole, find_image, files, origin)
+    deploy = _Deploy(draft, app, full_app, find_image, files, origin)
     check_zones(store, deploy.tenant, deploy.app)
     deploy.tenant_and_app()
     plan_networks(draft, deploy.app, deploy.reply)
@@ -130,14 +130,14 @@ def plan_deploy(
     deploy.reply.warnings.extend(foreign_name_warnings(store, deploy.tenant, deploy.app))
     deploy.reply.warnings.extend(renamed_volumes(store, deploy.tenant, app))
     deploy.reply.warnings.extend(() if is_copy else renamed_app(store, deploy.tenant, app, origin))
-    deploy.reply.warnings.extend([*of_networks, *chosen_ports(asked, app)])
+    deploy.reply.warnings.extend([*network_warnings, *chosen_ports(requested, app)])
     note_images(app, images_to_build, find_image, deploy.reply)
     deploy.reply.warnings.extend([*warnings_of(store, app), *zone_warnings(store, app)])
     deploy.reply.warnings.extend([*quota_warnings(store, app), *policy_warnings(app)])
     return deploy.reply, deploy.stored_app
 
 
-def _check_part(draft: Draft, app: control.AppSpec, only: Collection[str]) -> None:
+def _check_partial_deploy(draft: Draft, app: control.AppSpec, only: Collection[str]) -> None:
     draft.require_feature_level(LIFE_CYCLE_LEVEL)
     if unknown := set(only).difference(app.services):
         raise Refused(f"app {app.name} has no service {min(unknown)[:64]!r}", Kind.NOT_FOUND)
@@ -171,7 +171,7 @@ def _has_outside_data(app: control.AppSpec) -> bool:
 class _Deploy:
     draft: Draft
     app: control.AppSpec
-    whole: control.AppSpec  # with the services of the file that are not deployed now
+    whole: control.AppSpec  # includes the file's services that are not deployed now
     find_image: FindImage
     files: Sequence[objects.TaskFile] = ()
     origin: objects.Origin | None = None
@@ -189,37 +189,37 @@ class _Deploy:
     def _resolve_references(self) -> None:
         """Resolves external links, networks and volumes, shared networks and init images, in a copy of the app."""
         if any(link.external for spec in self.app.services.values() for link in spec.links):
-            asked = self.app
+            original = self.app
             self.app = control.AppSpec()
-            self.app.CopyFrom(asked)
+            self.app.CopyFrom(original)
             resolve_external_links(self.store, self.tenant, self.app)
         if any(spec.container.network_of or spec.container.network_shared for spec in self.whole.services.values()):
-            asked = self.app
+            original = self.app
             self.app = control.AppSpec()
-            self.app.CopyFrom(asked)
+            self.app.CopyFrom(original)
             settle_network_sharing(self.app, self.whole)
-        init = [name for name in sorted(self.app.services) if self.app.services[name].container.init_tasks]
-        if init or names_external(self.app):
-            asked = self.app
+        with_init_tasks = [name for name in sorted(self.app.services) if self.app.services[name].container.init_tasks]
+        if with_init_tasks or names_external(self.app):
+            original = self.app
             self.app = control.AppSpec()
-            self.app.CopyFrom(asked)
+            self.app.CopyFrom(original)
         if names_external(self.app):
             resolve_external(self.store, self.tenant, self.app)
-        for name in init:
+        for name in with_init_tasks:
             before = self.store.table(objects.Service).unique("name", (*self.key, name))
-            known = before.spec.container if before is not None else None
-            resolve_init_images(self.find_image, self.app.services[name].container, known)
+            previous_container = before.spec.container if before is not None else None
+            resolve_init_images(self.find_image, self.app.services[name].container, previous_container)
 
     def _resolve_files(self) -> None:
         """Resolves the versions of secrets and configs, in a copy of the app."""
         if any(all_files(spec) for spec in self.app.services.values()):
-            asked = self.app
+            original = self.app
             self.app = control.AppSpec()
-            self.app.CopyFrom(asked)
-            settled = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.whole))
+            self.app.CopyFrom(original)
+            app_files = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.whole))
             for name in sorted(self.app.services):
-                settled.settle(self.app.services[name])
-            self.reply.warnings.extend(settled.warnings(self.app.services))
+                app_files.settle(self.app.services[name])
+            self.reply.warnings.extend(app_files.warnings(self.app.services))
 
     def tenant_and_app(self) -> None:
         if self.store.table(objects.Tenant).unique("name", self.tenant) is None:
@@ -239,12 +239,12 @@ class _Deploy:
                 self._settle_origin(self.origin)
             self.draft.update(self.stored_app)
 
-    def _settle_origin(self, given: objects.Origin) -> None:
+    def _settle_origin(self, origin: objects.Origin) -> None:
         services = self.store.table(objects.Service).by("app", self.key)
         running = {service.meta.name: service.spec for service in services if is_released(service)}
-        known = self.stored_app.origin
-        self.other_project = not same_project(known, given, running, self.whole.services)
-        self.stored_app.origin.CopyFrom(given if self.other_project else merge_origins(known, given))
+        stored_origin = self.stored_app.origin
+        self.other_project = not same_project(stored_origin, origin, running, self.whole.services)
+        self.stored_app.origin.CopyFrom(origin if self.other_project else merge_origins(stored_origin, origin))
 
     def flag_other_project(self) -> None:
         """Flags the reply if a different project changes or removes services. Only adding some is harmless."""
@@ -295,11 +295,11 @@ class _Deploy:
             change_policy(draft, before, self.app, self.reply)
         check_volumes(self.store, self.tenant, len(self.reply.volumes_created))
 
-    def _change_storage(self, draft: Draft, named: objects.Volume) -> None:
+    def _change_storage(self, draft: Draft, volume: objects.Volume) -> None:
         """Applies the file's storage settings to a volume and its per-slot volumes."""
-        name = named.meta.name
-        for before in volume_and_slots(named, self.store.table(objects.Volume).by("app", self.key)):
+        name = volume.meta.name
+        for before in volume_and_slots(volume, self.store.table(objects.Volume).by("app", self.key)):
             if before.meta.name == name or before.meta.name not in self.app.volumes:
-                self.reply.warnings.extend(change_storage(draft, before, self.app.volumes[name].storage, named))
+                self.reply.warnings.extend(change_storage(draft, before, self.app.volumes[name].storage, volume))
                 if draft.edit(before).storage != before.storage:
                     self.reply.volumes_changed.append(before.meta.name)

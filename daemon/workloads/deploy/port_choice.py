@@ -20,64 +20,72 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
     (EXHAUSTED)."""
     if not any(port.published_last for spec in app.services.values() for port in spec.ports):
         return app
-    settled = deepcopy(app)
-    known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
-    own = {service.meta.id for service in known.values()}
+    resolved = deepcopy(app)
+    existing_services = {
+        service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))
+    }
+    service_ids = {service.meta.id for service in existing_services.values()}
     taken: dict[tuple[str, int], list[HostPort]] = {}
     nodes = list(store.table(objects.Node))
     grants = PortGrants(store, tenant)
-    for held in (*_fixed_ports(settled), *_taken_ports(store, own)):
-        taken.setdefault(held[:2], []).append(held)
-    # What services have already comes first, so that no other one is given it.
-    for again in (True, False):
-        for name in sorted(settled.services):
-            before = known[name].spec.ports if again and name in known else ()
-            for port in settled.services[name].ports:
+    for used_port in (*_fixed_ports(resolved), *_taken_ports(store, service_ids)):
+        taken.setdefault(used_port[:2], []).append(used_port)
+    # First pass: services keep the ports that they have, so that no other service is given them.
+    for reusing in (True, False):
+        for name in sorted(resolved.services):
+            before = existing_services[name].spec.ports if reusing and name in existing_services else ()
+            for port in resolved.services[name].ports:
                 if port.published_last:
                     choices = grants.choices(port)
-                    had = [existing.published for existing in before if _is_like(existing, port, choices)]
-                    _settle(port, grants.allowed(port.protocol, [had] if again else choices), taken, nodes, again)
-    for name in sorted(settled.services):
-        for port in settled.services[name].ports:
+                    previous_numbers = [existing.published for existing in before if _is_like(existing, port, choices)]
+                    _assign_port(
+                        port,
+                        grants.allowed(port.protocol, [previous_numbers] if reusing else choices),
+                        taken,
+                        nodes,
+                        reusing,
+                    )
+    for name in sorted(resolved.services):
+        for port in resolved.services[name].ports:
             if port.published_last:
                 raise Refused(
                     f"service {name}: none of the ports {port.published} to {port.published_last} is free for port "
-                    f"{port.target}/{port.protocol}; choose others{_of_tenant(store, tenant)}",
+                    f"{port.target}/{port.protocol}; choose others{_tenant_ports_note(store, tenant)}",
                     Kind.EXHAUSTED,
                 )
-    return settled
+    return resolved
 
 
-def _of_tenant(store: Store, name: str) -> str:
+def _tenant_ports_note(store: Store, name: str) -> str:
     tenant = isolated_tenant(store, name)
     return "" if tenant is None else f" (ports of tenant {name}: {', '.join(tenant.port_ranges) or 'none'})"
 
 
-def chosen_ports(asked: control.AppSpec, settled: control.AppSpec) -> Iterator[str]:
+def chosen_ports(requested: control.AppSpec, resolved: control.AppSpec) -> Iterator[str]:
     """Yields a message for each port that was picked from a range."""
-    for name in sorted(asked.services):
-        for before, port in zip(asked.services[name].ports, settled.services[name].ports, strict=True):
+    for name in sorted(requested.services):
+        for before, port in zip(requested.services[name].ports, resolved.services[name].ports, strict=True):
             if before.published_last:
-                at = f" at {port.host_ip}" if port.host_ip else ""
-                yield f"service {name}: its port {port.target}/{port.protocol} is published as {port.published}{at}"
+                suffix = f" at {port.host_ip}" if port.host_ip else ""
+                yield f"service {name}: its port {port.target}/{port.protocol} is published as {port.published}{suffix}"
 
 
-def _settle(
+def _assign_port(
     port: objects.PortSpec,
     numbers: Iterable[int],
     taken: dict[tuple[str, int], list[HostPort]],
     nodes: list[objects.Node],
-    again: bool,
+    reusing: bool,
 ) -> None:
-    """Gives `port` the first free one of `numbers`. `again` means that the service already has those."""
+    """Gives `port` the first free one of `numbers`. `reusing` means that the service already has those."""
     for number in numbers:
-        wanted = (port.protocol, number, port.host_ip)
-        if any(clash(wanted, other) for other in taken.get(wanted[:2], ())):
+        candidate = (port.protocol, number, port.host_ip)
+        if any(clash(candidate, other) for other in taken.get(candidate[:2], ())):
             continue
-        if again or not any(listener_at(node, wanted) for node in nodes):
+        if reusing or not any(listener_at(node, candidate) for node in nodes):
             port.published = number
             port.ClearField("published_last")
-            taken.setdefault(wanted[:2], []).append(wanted)
+            taken.setdefault(candidate[:2], []).append(candidate)
             return
 
 
@@ -92,8 +100,8 @@ def _fixed_ports(app: control.AppSpec) -> Iterator[HostPort]:
         yield from (host_port(port) for port in spec.ports if port.published and not port.published_last)
 
 
-def _taken_ports(store: Store, own: set[str]) -> Iterator[HostPort]:
+def _taken_ports(store: Store, service_ids: set[str]) -> Iterator[HostPort]:
     """Yields the ports that services of other apps hold."""
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
-        if lease.holder_id not in own:
+        if lease.holder_id not in service_ids:
             yield port_of_lease(lease.meta.name).port

@@ -12,7 +12,7 @@ from spec.app import DEFAULT_TENANT
 
 
 def check_held(store: Store, app: control.AppSpec) -> None:
-    """Raises Refused unless the caller can access each mounted project file, or the app already mounts it."""
+    """Checks that the caller can access each mounted project file, or the app already mounts it. Raises Refused."""
     tenant = app.tenant or DEFAULT_TENANT
     scopes = app_scopes(store, tenant, app.name)
     services = store.table(objects.Service).by("app", (tenant, app.name))

@@ -41,8 +41,10 @@ Change = control.ServiceChange
 
 @dataclass
 class ServiceChanges:
-    """Drafts the changes that make the stored services those of `app`, whose references are resolved, and describes
-    them in `reply`. A rollback overrides the public methods but `plan`."""
+    """Drafts the changes that turn the stored services into those of `app`, and describes them in `reply`.
+
+    The references in `app` must be resolved. A rollback overrides the public methods other than `plan`.
+    """
 
     draft: Draft
     app: control.AppSpec
@@ -53,7 +55,7 @@ class ServiceChanges:
     renews_volumes: bool = False
     recreated: Container[str] = ()  # names of services that start from their images again
     starts_stopped: bool = False
-    keeps_others: bool = False  # those that `app` lacks
+    keeps_others: bool = False  # keeps the stored services that `app` lacks
     is_rollback: bool = False
 
     def __post_init__(self) -> None:
@@ -65,12 +67,12 @@ class ServiceChanges:
         self.draft.require_feature_level(max([WORKLOADS_LEVEL, *(level for level, _ in levels_needed(self.app))]))
         stored = self.store.table(objects.Service).by("app", key_of(self.stored_app))
         stored = [service for service in stored if not self.keeps_others or service.meta.name in self.app.services]
-        known = {service.meta.name: service for service in stored}
-        removed = [known[name] for name in sorted(known.keys() - self.app.services.keys())]
+        existing = {service.meta.name: service for service in stored}
+        removed = [existing[name] for name in sorted(existing.keys() - self.app.services.keys())]
         removed = [service for service in removed if not service.spec.job.once]  # one-off jobs are never in the file
         for name in dependencies_first(self.app.services):
-            if name in known:
-                self._update(self._unseal_spec(known[name]))
+            if name in existing:
+                self._update(self._unseal_spec(existing[name]))
             else:
                 self._create(name)
         self.reply.changes.sort(key=lambda change: change.service)
@@ -113,8 +115,8 @@ class ServiceChanges:
         start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
 
     def _unseal_spec(self, service: objects.Service) -> objects.Service:
-        """Opens the spec. The revisions stay sealed unless a rotation is under way: a rollback compares them with the
-        spec by their sealed bytes, so all must be under one key."""
+        """Decrypts the spec. The revisions stay sealed unless a rotation is under way: a rollback compares them with
+        the spec by their sealed bytes, so all must be under one key."""
         if self.cipher.has_several_keys:
             return self.cipher.opened(service)
         if is_sealed(service.spec):
@@ -125,7 +127,8 @@ class ServiceChanges:
         meta = new_meta(self.draft, self.stored_app.meta.tenant, name, self._labels(name))
         spec = self.app.services[name]
         service = objects.Service(meta=meta, app=self.app.name, spec=spec, generation=1)
-        service.deployed, service.skipped = self.stored_app.generation, self.is_skipped(name)
+        service.deployed = self.stored_app.generation
+        service.skipped = self.is_skipped(name)
         service.image_digest = self.digest(name, None)
         settle_vip(self.store, self.draft.leases, self.draft, service)
         self._ports.want(service)
@@ -140,28 +143,28 @@ class ServiceChanges:
         after.spec.CopyFrom(spec)
         after.removing = after.removed_in_order = False
         after.skipped = self.is_skipped(name)
-        of_spec, quiet_reasons = spec_changes(before.spec, spec)
+        spec_reasons, in_place_reasons = spec_changes(before.spec, spec)
         if before.transition.retiring:
             after.transition.retiring = False
-            quiet_reasons.append("it was about to be removed")
+            in_place_reasons.append("it was about to be removed")
         if (labels := self._labels(name)) or before.meta.labels:
             set_labels(after.meta, labels)
-            quiet_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
+            in_place_reasons[:0] = Pairs().changes("label", before.meta.labels, labels)
         if before.stopped and (self.starts_stopped or before.removing):
             mark_started(after, self.draft.now_unix_ms)
         settle_runs(before, after)
         after.image_digest = self.digest(name, before)
-        others = completion_changes(before.spec, spec)
-        others += image_change(before.spec, before.image_digest, spec, after.image_digest)
+        other_reasons = completion_changes(before.spec, spec)
+        other_reasons += image_change(before.spec, before.image_digest, spec, after.image_digest)
         if renews := self.renews_volumes and bool(of_service(self.draft, before)):
             after.spec.restarted = before.generation + 1
-            others.append("its anonymous volumes are renewed")
+            other_reasons.append("its anonymous volumes are renewed")
         elif name in self.recreated:
             after.spec.restarted = before.generation + 1
-            others.append("--force-recreate")
-        if not of_spec and not others:
-            others = self.further_reasons(before, after)
-        if reasons := [*of_spec, *others]:
+            other_reasons.append("--force-recreate")
+        if not spec_reasons and not other_reasons:
+            other_reasons = self.further_reasons(before, after)
+        if reasons := [*spec_reasons, *other_reasons]:
             self._replaced.add(name)
         replaced = 0
         if reasons or before.removing:
@@ -170,7 +173,9 @@ class ServiceChanges:
                 after.ClearField("rollout")
                 after.ClearField("traffic")
             else:
-                self.start_rollout(before, after, [*(_without_values(before.spec, spec) if of_spec else ()), *others])
+                self.start_rollout(
+                    before, after, [*(_without_values(before.spec, spec) if spec_reasons else ()), *other_reasons]
+                )
                 if renews or name in self.recreated:
                     after.rollout.restart_of = 0
             replaced = min(self._count(before.spec), self._count(spec))
@@ -178,9 +183,9 @@ class ServiceChanges:
             after.renewed_generation = after.generation
         settle_vip(self.store, self.draft.leases, self.draft, after)
         self._ports.want(after)
-        self._describe(before, spec, replaced, [*reasons, *quiet_reasons])
-        if reasons or quiet_reasons:
-            self.reply.changes[-1].outline.extend([*outline_of(before.spec, spec), *others])
+        self._describe(before, spec, replaced, [*reasons, *in_place_reasons])
+        if reasons or in_place_reasons:
+            self.reply.changes[-1].outline.extend([*outline_of(before.spec, spec), *other_reasons])
         if before.stopped and not (after.stopped or before.removing):
             change = self.reply.changes[-1]
             change.only_starts = change.action == Change.UNCHANGED

@@ -33,15 +33,15 @@ def needs_other_hosts(service: objects.Service) -> bool:
 
 def affects_services(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
     """Returns whether a fault is in these services' app, or in a policy whose failure blocks one of them."""
-    own = [service for service in services if tenant_of(service) == fault.meta.tenant]
+    tenant_services = [service for service in services if tenant_of(service) == fault.meta.tenant]
     if (policy := store.get(objects.Policy, fault.subject_id)) is None:
-        return any(service.app == fault.app for service in own)
+        return any(service.app == fault.app for service in tenant_services)
     selects = policy.selects
     return not policy.dry_run and any(
         selects.app in ("", service.app)
         and selects.service in ("", service.meta.name)
         and all(service.meta.labels.get(name) == value for name, value in selects.labels.items())
-        for service in own
+        for service in tenant_services
     )
 
 
@@ -68,11 +68,11 @@ def check_app_serving(
         (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))
     if reply.errors:
         reply.state = CheckServingReply.STATE_FAILED
-    elif refusing := [
-        f"{service.meta.name}: {why}" for service in services if (why := why_without_primary(store, service))
+    elif primary_problems := [
+        f"{service.meta.name}: {reason}" for service in services if (reason := why_without_primary(store, service))
     ]:
         reply.state = CheckServingReply.STATE_WAITING
-        reply.errors.extend(refusing)
+        reply.errors.extend(primary_problems)
     elif any(map(needs_other_hosts, services)):
         _check_hosts(store, services, confirmed, reply)
     reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
@@ -99,14 +99,14 @@ def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> lis
     networks = (
         store.get(objects.Network, network_id) for task in tasks if task.runs_nginx for network_id in task.networks
     )
-    of_nginx = {
+    nginx_networks = {
         network.meta.id for network in filter(None, networks) if not (network.ipv6_wanted or network.ipv6_disabled)
     }
     servers = (task for task in tasks if task.status.ipv6_only and not task.runs_nginx)
     return [
         f"service {name} listens only on IPv6, so nginx sees two servers for its name, and one failed request can "
         "disable both: have it listen on 0.0.0.0, and then restart nginx"
-        for name in sorted({task.service for task in servers if of_nginx.intersection(task.networks)})
+        for name in sorted({task.service for task in servers if nginx_networks.intersection(task.networks)})
     ]
 
 
@@ -119,21 +119,21 @@ def _silent_ports(store: Store, service: objects.Service) -> str:
 def _check_hosts(
     store: Store, services: Sequence[objects.Service], confirmed: Collection[str], reply: CheckServingReply
 ) -> None:
-    routed = any(map(has_routes, services))
-    up = [node for node in unfiltered(store).table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
-    able = [node for node in up if serves_ingress(node) or not routed]
-    broken = [node for node in able if routed and proxy_fails(node) and node.meta.id in confirmed]
-    lagging = [node.meta.name for node in up if node.meta.id not in confirmed]
+    has_any_routes = any(map(has_routes, services))
+    live_nodes = [node for node in unfiltered(store).table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
+    serving_nodes = [node for node in live_nodes if serves_ingress(node) or not has_any_routes]
+    broken = [node for node in serving_nodes if has_any_routes and proxy_fails(node) and node.meta.id in confirmed]
+    lagging = [node.meta.name for node in live_nodes if node.meta.id not in confirmed]
     notes = []
     if broken:
         notes.append(_proxy_failure(store, broken))
     if lagging:
         notes.append(f"{names_text(sorted(lagging), 'hosts')} did not confirm the app's routes and ports")
-    if len(broken) == len(able):
+    if len(broken) == len(serving_nodes):
         reply.state = CheckServingReply.STATE_FAILED
-        none = f"no host that is up serves routes: each has the label {INGRESS_LABEL}=false"
-        reply.errors.append(notes[0] if broken else none)
-    elif sum(node.meta.id in confirmed for node in able) == len(broken):
+        no_ingress_message = f"no host that is up serves routes: each has the label {INGRESS_LABEL}=false"
+        reply.errors.append(notes[0] if broken else no_ingress_message)
+    elif sum(node.meta.id in confirmed for node in serving_nodes) == len(broken):
         reply.state = CheckServingReply.STATE_WAITING
         reply.errors.extend(notes)
     else:
@@ -143,9 +143,9 @@ def _check_hosts(
 
 
 def _proxy_failure(store: Store, nodes: Sequence[objects.Node]) -> str:
-    shown = store.get(objects.Node, nodes[0].meta.id) or objects.Node()  # a tenant does not see its conditions
-    why = next(
-        (condition.message for condition in shown.conditions if condition.kind == PROXY),
+    visible_node = store.get(objects.Node, nodes[0].meta.id) or objects.Node()  # a tenant does not see its conditions
+    reason = next(
+        (condition.message for condition in visible_node.conditions if condition.kind == PROXY),
         "an admin's `fairway doctor` says why",
     )
-    return f"the proxy does not work on {names_text(sorted(node.meta.name for node in nodes), 'hosts')}: {why}"
+    return f"the proxy does not work on {names_text(sorted(node.meta.name for node in nodes), 'hosts')}: {reason}"

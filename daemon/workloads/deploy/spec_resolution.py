@@ -18,7 +18,8 @@ from raft.store import Store
 from spec.tenants import PROCESSES_DEFAULT
 
 _NUMBER = re.compile(r"[-_.][0-9]+$")
-# Of a service: only the leader fills these in. Others, such as the ids of files, it overwrites at every deploy.
+# The fields of a service that only the leader fills in. Others, such as the ids of files, it overwrites at every
+# deploy.
 LEADER_FIELDS = (
     "external_networks",
     "external_volumes",
@@ -28,18 +29,18 @@ LEADER_FIELDS = (
 )
 
 
-def _without_settled_fields(app: control.AppSpec) -> control.AppSpec:
-    """Returns the app with SETTLED_FIELDS cleared, or the same app if the client set none."""
-    if not any(_settled_fields(app)):
+def _without_leader_fields(app: control.AppSpec) -> control.AppSpec:
+    """Returns the app with LEADER_FIELDS cleared, or the same app if the client set none."""
+    if not any(_leader_fields(app)):
         return app
     cleared = deepcopy(app)
-    for message, name in list(_settled_fields(cleared)):
+    for message, name in list(_leader_fields(cleared)):
         message.ClearField(name)
     return cleared
 
 
-def _settled_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
-    """Yields the message and name of each field in SETTLED_FIELDS that is set."""
+def _leader_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
+    """Yields the message and name of each field in LEADER_FIELDS that is set."""
     yield from ((holder, "sealed_environment") for holder in holders_in(app) if holder.sealed_environment)
     for *steps, name in (path.split(".") for path in LEADER_FIELDS):
         messages: list[Message] = list(app.services.values())
@@ -54,24 +55,24 @@ def resolve_replicas(before: objects.Service | None, spec: objects.ServiceSpec) 
     one: a service that is already autoscaled keeps its count."""
     if not spec.HasField("autoscale"):
         return
-    wanted = spec.replicas
-    if before is not None and not before.removing and (before.spec.HasField("autoscale") or not wanted):
-        wanted = before.spec.replicas
-    spec.replicas = min(max(wanted, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
+    replicas = spec.replicas
+    if before is not None and not before.removing and (before.spec.HasField("autoscale") or not replicas):
+        replicas = before.spec.replicas
+    spec.replicas = min(max(replicas, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
 
 
 def resolved_app(store: Store, app: control.AppSpec, tenant: str) -> control.AppSpec:
     """Returns the app with leader-only fields cleared, and with replica counts and default limits filled in; or the
     same app if nothing changes."""
-    app = _with_default_limits(store, _without_settled_fields(app), tenant)
+    app = _with_default_limits(store, _without_leader_fields(app), tenant)
     if not any(spec.HasField("autoscale") or spec.zones.counts for spec in app.services.values()):
         return app
-    known = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
-    settled = deepcopy(app)
-    for name in sorted(settled.services):
-        resolve_replicas(known.get(name), settled.services[name])
-        settle_slots(store, name, known.get(name), settled.services[name])
-    return settled
+    existing = {service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))}
+    resolved = deepcopy(app)
+    for name in sorted(resolved.services):
+        resolve_replicas(existing.get(name), resolved.services[name])
+        settle_slots(store, name, existing.get(name), resolved.services[name])
+    return resolved
 
 
 def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
@@ -103,10 +104,10 @@ def resolve_external_links(store: Store, tenant: str, app: control.AppSpec) -> N
 
 def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:
     """Returns SERVICE.APP for a Docker container name."""
-    wanted = _NUMBER.sub("", container)
+    base_name = _NUMBER.sub("", container)
     for service in store.table(objects.Service):
         names = {f"{service.app}-{service.meta.name}", f"{service.app}_{service.meta.name}"}
-        if service.meta.tenant == tenant and (service.spec.container_name == container or wanted in names):
+        if service.meta.tenant == tenant and (service.spec.container_name == container or base_name in names):
             app = store.table(objects.App).unique("name", (tenant, service.app))
             if app is None or not app.lifetime_ms:  # a preview has the container names of the app that it copies
                 return f"{service.meta.name}.{service.app}"
@@ -121,17 +122,17 @@ def resolve_init_images(
     find_image: FindImage, container: objects.ContainerSpec, before: objects.ContainerSpec | None
 ) -> None:
     """Sets each init image's digest in place, keeping the previous digest if the image is unknown."""
-    known = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
+    previous_digests = {init.image: init.image_digest for init in before.init_tasks} if before is not None else {}
     for init in container.init_tasks:
         if not init.image:
             continue
         image = find_image(init.image)
-        init.image_digest = image.manifest_digest if image is not None else known.get(init.image, "")
+        init.image_digest = image.manifest_digest if image is not None else previous_digests.get(init.image, "")
 
 
-def settle_network_sharing(app: control.AppSpec, whole: control.AppSpec) -> None:
+def settle_network_sharing(app: control.AppSpec, full_app: control.AppSpec) -> None:
     """Marks the services whose network others share, in place: those others start later, and may be the ones that
-    listen on its ports. `whole` also has the services that are not deployed now."""
-    owners = {spec.container.network_of for spec in whole.services.values()}
+    listen on its ports. `full_app` also has the services that are not deployed now."""
+    owners = {spec.container.network_of for spec in full_app.services.values()}
     for name in app.services:
         app.services[name].container.network_shared = name in owners

@@ -1,6 +1,7 @@
 """Keeps an app's routes and published ports where they are until the services that get them have started. Pure.
 
-`published` has the stored services with what is in force. `services` are the draft's own, and are changed in place.
+`published` has the stored services with the routes and ports that are in force. `services` are the draft's editable
+copies, and are changed in place.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ def hold_ports(published: Services, services: Services, starting: Set[str]) -> N
         service.transition.ClearField("kept_ports")
         service.transition.ClearField("awaited_ports")
     staying = (service for service in services.values() if not service.transition.retiring)
-    wanted = {
+    new_ports = {
         host_port(port): (service, port) for service in staying for port in service.spec.ports if is_balanced(port)
     }
-    numbers = {key[:2] for key in wanted}
+    numbers = {key[:2] for key in new_ports}
     for name in sorted(published.keys() & services.keys()):
         transition = services[name].transition
         for port in filter(is_balanced, published[name].spec.ports):
-            if host_port(port) in wanted:
-                taker, new_port = wanted[host_port(port)]
+            if host_port(port) in new_ports:
+                taker, new_port = new_ports[host_port(port)]
                 if taker.meta.name in starting and (taker.meta.name, new_port.target) != (name, port.target):
                     transition.kept_ports.append(port)
                     taker.transition.awaited_ports.append(new_port)
@@ -51,7 +52,7 @@ def hold_routes(published: Services, services: Services, starting: Set[str]) -> 
     changed = sorted(name for name in services if old[name].routes != new[name].routes)
     if not any(http.routes for http in old.values()) or not awaited_by_routes(services.values(), starting):
         return []
-    if any(_guards(new[name]) - _guards(old[name]) for name in changed if old[name].routes):
+    if any(_guarding_routes(new[name]) - _guarding_routes(old[name]) for name in changed if old[name].routes):
         return []  # new code must not be reached without its protection
     if any(
         (port.protocol, port.published) in INGRESS_PORTS for service in services.values() for port in service.spec.ports
@@ -60,8 +61,8 @@ def hold_routes(published: Services, services: Services, starting: Set[str]) -> 
     for name in changed:
         services[name].transition.kept_http.CopyFrom(old[name])
     movers = [name for name in changed if name in starting]
-    takers = {key: name for name in movers if services[name].spec.replicas for key in _requests(new[name])}
-    return sorted({(name, takers[key]) for name in movers for key in _requests(old[name]) if key in takers})
+    takers = {key: name for name in movers if services[name].spec.replicas for key in _request_matches(new[name])}
+    return sorted({(name, takers[key]) for name in movers for key in _request_matches(old[name]) if key in takers})
 
 
 def awaited_by_routes(services: Iterable[Service], starting: Set[str]) -> Set[str]:
@@ -75,11 +76,11 @@ def protections_of(route: Route) -> set[str]:
     return {field.name for field, _ in route.ListFields()}.intersection(PROTECTIONS)
 
 
-def _guards(http: Http) -> set[bytes]:
+def _guarding_routes(http: Http) -> set[bytes]:
     """Returns the routes that keep some requests from the tasks."""
     guarded = (route for route in http.routes if protections_of(route) - {"tls"} or route.HasField("respond"))
     return {route.SerializeToString(deterministic=True) for route in guarded}
 
 
-def _requests(http: Http) -> set[tuple[object, ...]]:
+def _request_matches(http: Http) -> set[tuple[object, ...]]:
     return {(host, *match_of(route)) for route in filter(forwards, http.routes) for host in hosts_of(route)}

@@ -25,29 +25,29 @@ SERVICES_SHOWN_MAX = 6
 
 def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
     """Returns the warnings sorted by service, followed by those that cover several services."""
-    found: list[str] = []
+    warnings: list[str] = []
     for name in sorted(app.services):
-        found += [f"service {name}: {message}" for message in _of_service(store, app, name)]
+        warnings += [f"service {name}: {message}" for message in _service_warnings(store, app, name)]
     if len(store.table(objects.Node)) > 1 and any(spec.container.mounts for spec in app.services.values()):
-        found += _of_new_volumes(store, app, changed=False)
-        found += _of_new_volumes(store, app, changed=True)
-    return [*found, *_of_failover(store, app)]
+        warnings += _new_volume_warnings(store, app, changed=False)
+        warnings += _new_volume_warnings(store, app, changed=True)
+    return [*warnings, *_failover_warnings(store, app)]
 
 
-def _of_failover(store: Store, app: control.AppSpec) -> Iterator[str]:
+def _failover_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
     names = sorted(name for name, volume in app.volumes.items() if fails_over(volume.storage))
     if names and (warning := few_voters_warning({node.meta.id: node for node in store.table(objects.Node)})):
         yield f"{'volume' if len(names) == 1 else 'volumes'} {names_text(names, 'volumes')}: {warning}"
 
 
-def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterator[str]:
+def _new_volume_warnings(store: Store, app: control.AppSpec, changed: bool) -> Iterator[str]:
     """Warns that newly created volumes pin tasks to their host; later deploys do not repeat it. `changed` selects
     the services whose volumes can all be recreated, and so pin them only once modified."""
     tenant = app.tenant or DEFAULT_TENANT
     mobile = {
         name for name, volume in app.volumes.items() if fails_over(volume.storage) or volume.storage.driver == MEMORY
     }
-    named = {
+    new_volumes = {
         name: [
             volume
             for volume in named_volumes(spec)
@@ -56,12 +56,14 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
         for name, spec in sorted(app.services.items())
         if not is_global(spec)
     }
-    bound = {
-        name: volumes for name, volumes in named.items() if volumes and _is_recreatable(app.services[name]) == changed
+    pinning = {
+        name: volumes
+        for name, volumes in new_volumes.items()
+        if volumes and _is_recreatable(app.services[name]) == changed
     }
-    if not bound:
+    if not pinning:
         return
-    services = [f"{name} ({names_text(volumes, 'volumes')})" for name, volumes in bound.items()]
+    services = [f"{name} ({names_text(volumes, 'volumes')})" for name, volumes in pinning.items()]
     if len(services) > SERVICES_SHOWN_MAX:
         services[SERVICES_SHOWN_MAX:] = [f"and {len(services) - SERVICES_SHOWN_MAX} more"]
     yield (
@@ -70,7 +72,7 @@ def _of_new_volumes(store: Store, app: control.AppSpec, changed: bool) -> Iterat
     )
 
 
-def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
+def _service_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     spec = app.services[name]
     yield from floating_warnings(store, app, name)
     nodes = list(store.table(objects.Node)) if spec.HasField("resources") or spec.constraints else []
@@ -86,11 +88,11 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
             f"it reserves {cpu_text(spec.resources.cpu_reserved_millis)}, and no host has more "
             f"than {cpu_text(cpu_millis)}"
         )
-    wanted = constraints.parse_all(spec.constraints)
-    if wanted and not any(constraints.first_refusal(wanted, node) is None for node in nodes):
-        yield f"no host matches {' and '.join(str(constraint) for constraint in wanted)}"
+    placement = constraints.parse_all(spec.constraints)
+    if placement and not any(constraints.first_refusal(placement, node) is None for node in nodes):
+        yield f"no host matches {' and '.join(str(constraint) for constraint in placement)}"
     before = store.table(objects.Service).unique("name", (app.tenant or DEFAULT_TENANT, app.name, name))
-    if (unnamed := _without_a_name(spec)) and (before is None or _without_a_name(before.spec) != unnamed):
+    if (unnamed := _anonymous_targets(spec)) and (before is None or _anonymous_targets(before.spec) != unnamed):
         yield (
             f"what it keeps in {names_text(unnamed, 'volumes')} outlives restarts and updates, and is left behind when "
             "its task moves to another host: give the volume a name to keep it"
@@ -100,12 +102,12 @@ def _of_service(store: Store, app: control.AppSpec, name: str) -> Iterator[str]:
     yield from permission_warnings(spec)
     yield from unlimited_warnings(store, app, name)
     yield from implied_warnings(store, app, name)
-    yield from _of_database(store, app, spec)
-    yield from _of_budget(spec)
-    yield from _of_dependencies(app, spec)
+    yield from _database_warnings(store, app, spec)
+    yield from _budget_warnings(spec)
+    yield from _dependency_warnings(app, spec)
 
 
-def _of_database(store: Store, app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
+def _database_warnings(store: Store, app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
     """Warns when a database gets a new volume with copies on the default file system."""
     for name in named_volumes(spec) if is_database(spec.container.image) else ():
         storage = app.volumes.get(name, control.VolumeSpec()).storage
@@ -117,7 +119,7 @@ def _of_database(store: Store, app: control.AppSpec, spec: objects.ServiceSpec) 
             )
 
 
-def _without_a_name(spec: objects.ServiceSpec) -> list[str]:
+def _anonymous_targets(spec: objects.ServiceSpec) -> list[str]:
     if is_job(spec):
         return []
     kind = objects.Mount.KIND_VOLUME
@@ -126,11 +128,13 @@ def _without_a_name(spec: objects.ServiceSpec) -> list[str]:
 
 def _is_recreatable(spec: objects.ServiceSpec) -> bool:
     """Returns whether all of the service's volumes can be recreated from project files."""
-    named = [mount for mount in spec.container.mounts if mount.kind == objects.Mount.KIND_VOLUME and mount.source]
-    return all(mount.HasField("shipped") for mount in named)
+    named_mounts = [
+        mount for mount in spec.container.mounts if mount.kind == objects.Mount.KIND_VOLUME and mount.source
+    ]
+    return all(mount.HasField("shipped") for mount in named_mounts)
 
 
-def _of_dependencies(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
+def _dependency_warnings(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
     for dependency in spec.depends_on:
         other = app.services[dependency.service]
         if (
@@ -143,7 +147,7 @@ def _of_dependencies(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterato
             )
 
 
-def _of_budget(spec: objects.ServiceSpec) -> Iterator[str]:
+def _budget_warnings(spec: objects.ServiceSpec) -> Iterator[str]:
     if not has_budget(spec) or is_global(spec) or not spec.replicas:
         return
     if required_slots(spec.disruption_budget, spec.replicas) >= spec.replicas:

@@ -35,14 +35,15 @@ def settle_slots(store: Store, name: str, before: objects.Service | None, spec: 
     """Assigns slots to zones, in place. Raises Refused if a slot would have to leave its data behind."""
     if not spec.zones.counts:
         return
-    was = _zones_now(store, before) if before is not None and not before.removing else {}
-    spec.zones.slots[:] = zones_of_slots(spec.zones.counts, was)
+    current_zones = _zones_now(store, before) if before is not None and not before.removing else {}
+    spec.zones.slots[:] = zones_of_slots(spec.zones.counts, current_zones)
     if spec.HasField("stateful") and named_volumes(spec):
         for slot, zone in enumerate(spec.zones.slots, 1):
-            if was.get(slot, zone) != zone:
+            if current_zones.get(slot, zone) != zone:
                 raise Refused(
-                    f"service {name}: replicas_per_zone would move {name}.{slot} from {was[slot]} to {zone}, away from "
-                    "its volumes. A stateful service loses its highest numbers first: lower those, then add the others",
+                    f"service {name}: replicas_per_zone would move {name}.{slot} from {current_zones[slot]} to {zone}, "
+                    "away from its volumes. A stateful service loses its highest numbers first: lower those, "
+                    "then add the others",
                     Kind.NOT_POSSIBLE,
                 )
 
@@ -56,7 +57,7 @@ def _zones_now(store: Store, service: objects.Service) -> dict[int, str]:
 
 
 def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
-    """Raises Refused for unsupported zone settings. External volumes must be resolved first."""
+    """Checks that the zone settings are supported. External volumes must be resolved first. Raises Refused."""
     for name in sorted(app.services):
         spec = app.services[name]
         if spec.on_disconnect or spec.zones.counts:
@@ -72,11 +73,11 @@ def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
 
 
 def zone_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
-    asked = [
+    zone_counts = [
         (name, app.services[name].zones.counts) for name in sorted(app.services) if app.services[name].zones.counts
     ]
-    known = {node.meta.labels.get(ZONE_LABEL) for node in store.table(objects.Node)} if asked else set()
-    for name, counts in asked:
-        for zone in sorted(counts.keys() - known):
+    existing_zones = {node.meta.labels.get(ZONE_LABEL) for node in store.table(objects.Node)} if zone_counts else set()
+    for name, counts in zone_counts:
+        for zone in sorted(counts.keys() - existing_zones):
             if counts[zone]:
                 yield f"service {name}: no host has the label zone={zone}, so its replicas there stay pending"

@@ -26,8 +26,8 @@ def adopt_images(draft: Draft, tenant: str) -> None:
             for name in image_names(service.spec.container):
                 if image := find_image(store, (SHARED,), name):
                     copies[image.meta.name] = image
-    named = {image.manifest_digest for image in copies.values()}
-    for digest in sorted({digest for user, digest in images_in_use(store) if user.tenant == tenant} - named):
+    copied_digests = {image.manifest_digest for image in copies.values()}
+    for digest in sorted({digest for user, digest in images_in_use(store) if user.tenant == tenant} - copied_digests):
         if image := image_of_digest(store, (SHARED,), digest):
             name = image.meta.name
             copies[name if is_project_files(name) else with_digest(name, digest)] = image

@@ -28,20 +28,20 @@ def allows(store: Store, tenant: str, origin: str) -> bool:
     return any(_canonical(origin).startswith(_canonical(entry)) for entry in stored.registries)
 
 
-def check_origin(store: Store, tenant: str, what: str, origin: str) -> None:
-    """Raises Refused if the tenant may not use images from `origin`. `what` names the image in the message."""
+def check_origin(store: Store, tenant: str, description: str, origin: str) -> None:
+    """Checks that the tenant may use images from `origin`. `description` names the image. Raises Refused."""
     stored = isolated_tenant(store, tenant)
     if stored is None or allows(store, tenant, origin):
         return
     source = "is loaded or built, not pulled" if origin == LOCAL_REGISTRY else f"comes from {origin}"
     raise Refused(
-        f"{what} {source}, and tenant {tenant} may only use images from {', '.join(stored.registries)}; "
+        f"{description} {source}, and tenant {tenant} may only use images from {', '.join(stored.registries)}; "
         f"{grant_hint(tenant, 'registry', origin)}",
         Kind.NOT_POSSIBLE,
     )
 
 
-def _canonical(place: str) -> str:
+def _canonical(prefix: str) -> str:
     """Normalises a prefix and appends a slash, so ghcr.io/acme covers neither ghcr.io/acme-labs nor ghcr.io.example."""
-    host, _, path = f"{place}/".partition("/")
+    host, _, path = f"{prefix}/".partition("/")
     return f"{registry_name(host.lower().removesuffix(':443'))}/{path}"

@@ -47,19 +47,19 @@ class BlobSender:
         self._images = images
         self._may_read = may_read
         self._bandwidth = Bandwidth(bytes_per_second_max)
-        self._turns = trio.Semaphore(SENDS_AT_ONCE_MAX)
+        self._slots = trio.Semaphore(SENDS_AT_ONCE_MAX)
 
     async def find(self, request: host.FindBlobsRequest, reader: str) -> host.FindBlobsReply:
         """Returns which of the blobs are here and readable by the host `reader`. Raises Refused."""
         if len(request.digests) > DIGESTS_ASKED_MAX:
             raise Refused(f"more than {DIGESTS_ASKED_MAX} blobs are asked for at once")
         try:
-            found = await self._images.held(request.digests)
+            files_by_digest = await self._images.held(request.digests)
         except RuntimeFailure as error:
             raise as_refusal(error) from error
-        busy = SENDS_AT_ONCE_MAX - self._turns.value + self._turns.statistics().tasks_waiting
-        held = [digest for digest, files in found.items() if not files or self._may_read(reader, files)]
-        return host.FindBlobsReply(held=held, sending=busy)
+        busy = SENDS_AT_ONCE_MAX - self._slots.value + self._slots.statistics().tasks_waiting
+        readable = [digest for digest, files in files_by_digest.items() if not files or self._may_read(reader, files)]
+        return host.FindBlobsReply(held=readable, sending=busy)
 
     async def send(self, request: host.ReadBlobRequest, reader: str, send: Send) -> None:
         """Streams a blob from an offset. Raises Refused: EXHAUSTED if too many others are reading, DENIED if the
@@ -80,22 +80,22 @@ class BlobSender:
         files = (await self._images.held([digest])).get(digest)
         if not files:
             return
-        news_by_s = trio.current_time() + TASK_WAIT_S_MAX
+        deadline_s = trio.current_time() + TASK_WAIT_S_MAX
         while not self._may_read(reader, files):
-            if trio.current_time() >= news_by_s:
+            if trio.current_time() >= deadline_s:
                 raise Refused("these are files of a project, and no task of the calling host mounts them", Kind.DENIED)
             await trio.sleep(TASK_POLL_S)
 
     @contextlib.asynccontextmanager
     async def _transfer_slot(self) -> AsyncIterator[None]:
         busy = Refused("this host sends as many blobs as it does at a time", Kind.EXHAUSTED)
-        if self._turns.statistics().tasks_waiting >= SENDS_WAITING_MAX:
+        if self._slots.statistics().tasks_waiting >= SENDS_WAITING_MAX:
             raise busy
-        with trio.move_on_after(TURN_WAIT_S_MAX) as waiting:
-            await self._turns.acquire()
-        if waiting.cancelled_caught:
+        with trio.move_on_after(TURN_WAIT_S_MAX) as timeout:
+            await self._slots.acquire()
+        if timeout.cancelled_caught:
             raise busy
         try:
             yield
         finally:
-            self._turns.release()
+            self._slots.release()

@@ -1,7 +1,8 @@
 """Decides who gets the name of an image that was built for an app. Pure.
 
-A deploy's image is the app's own. It also takes the name that the whole tenant shares, unless that is another app's. So
-a branch that is deployed under another name never changes what other apps find. No image of a preview takes the name.
+An image that a deploy builds belongs to the app. It also takes the name that the whole tenant shares, unless another
+app has that name. So a branch that is deployed under another name never changes the image that other apps get. The
+image of a preview never takes the shared name.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ FIELD_CHARACTERS_MAX = 128
 
 
 def stated_build(store: Store, request: LoadImageRequest | TagImageRequest) -> objects.ImageBuild | None:
-    """Returns what the request says of the image's build, if the cluster keeps that. Raises Refused."""
+    """Returns the request's build information, if it has any and the cluster can store it. Raises Refused."""
     if not request.HasField("build") or feature_level_of(store) < RELEASES_LEVEL:
         return None
     build = request.build

@@ -22,8 +22,8 @@ class InternalAddresses:
 
     def may_connect(self, host: str, port: int, address: str) -> bool:
         """Returns whether a connection is allowed. `host` is from the URL, and `address` is what it resolves to."""
-        found = address_in(address)
-        if found is None or str(found) in METADATA_SERVICES:
+        ip = address_in(address)
+        if ip is None or str(ip) in METADATA_SERVICES:
             return False
         name = f"[{host}]".lower() if ":" in host else host.lower()
         if f"{name}:{port}" in self._listed or (port in (80, 443) and name in self._listed):

@@ -25,7 +25,7 @@ from runtime.images.manifests import Blob, Manifest
 logger = logging.getLogger(__name__)
 
 HOSTS_MAX = 4  # they share the leader's link
-AFTER_PULL_S_MAX = 3600.0  # for a host to take the rest
+AFTER_PULL_S_MAX = 3600.0  # how long a host may take for the remaining layers after the pull
 
 
 class Offers:
@@ -45,19 +45,19 @@ class Offers:
     def of(self, manifest: Manifest) -> Iterator[Callable[[Blob], None]]:
         """Wraps a pull and its commit, and yields the function that offers a layer. An error withdraws all offers."""
         assert self._nursery is not None
-        own = self._context.identity.node_id
+        own_id = self._context.identity.node_id
         nodes = self._context.store.table(objects.Node)
-        ready = [node for node in nodes if node.state == objects.NODE_STATE_READY and node.meta.id != own]
+        ready = [node for node in nodes if node.state == objects.NODE_STATE_READY and node.meta.id != own_id]
         if is_on_demand(feature_level_of(self._context.store), len(nodes)):
             ready = list(filter(keeps_all_images, ready))
         with contextlib.ExitStack() as stack:
             queues = []
             scopes = []
             for node in ready[:HOSTS_MAX]:
-                queue, waiting = trio.open_memory_channel[OfferedLayer](len(manifest.layers))
+                queue, pending_layers = trio.open_memory_channel[OfferedLayer](len(manifest.layers))
                 queues.append(stack.enter_context(queue))
                 scopes.append(trio.CancelScope())
-                self._nursery.start_soon(self._offer, node, waiting, scopes[-1])
+                self._nursery.start_soon(self._offer, node, pending_layers, scopes[-1])
 
             def offer(layer: Blob) -> None:
                 offered = OfferedLayer(digest=layer.digest, size_bytes=layer.size_bytes)
@@ -75,12 +75,12 @@ class Offers:
                 raise
 
     async def _offer(
-        self, node: objects.Node, waiting: trio.MemoryReceiveChannel[OfferedLayer], scope: trio.CancelScope
+        self, node: objects.Node, pending_layers: trio.MemoryReceiveChannel[OfferedLayer], scope: trio.CancelScope
     ) -> None:
         stream: Any = None
-        with waiting, scope:
+        with pending_layers, scope:
             try:
-                async for offered in waiting:
+                async for offered in pending_layers:
                     if stream is None:
                         stub: Any = self._context.host(node)
                         stream = stub.TakeLayers()

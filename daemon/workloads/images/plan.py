@@ -33,10 +33,10 @@ from runtime.images.names import normalise_reference, with_digest
 from runtime.model import LoadedImage
 
 NAMES_MAX = 2_000  # of one tenant, for limited callers: every host is told of every image
-DIGEST_PREFIX_MIN = 4  # characters by which an image may be named
+DIGEST_PREFIX_MIN = 4  # the shortest digest prefix that can name an image
 
 
-VOLUME_CHARACTERS_MAX = 4096  # of all paths that an image declares as volumes; beyond that, only hosts know them
+VOLUME_CHARACTERS_MAX = 4096  # total length of an image's volume paths; if longer, only the hosts know them
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ def plan_arrival(
 ) -> list[objects.Image]:
     """Stores the images in each of the importer's scopes, and returns those of the first. `replace_apps`: an image for
     the whole tenant takes the place of those that apps have of this name. Raises Refused."""
-    naming = _ImageNamer(draft, importer, replace_apps)
+    namer = _ImageNamer(draft, importer, replace_apps)
     stored = []
     for new_image in {new_image.image.name: new_image for new_image in arrived}.values():
         image = new_image.image
@@ -74,8 +74,8 @@ def plan_arrival(
         if sum(map(len, image.volumes)) <= VOLUME_CHARACTERS_MAX:
             content.volumes.extend(image.volumes)
             content.volumes_known = True
-        stored.append(naming.give(image.name, content))
-    naming.finish()
+        stored.append(namer.give(image.name, content))
+    namer.finish()
     return stored
 
 
@@ -86,10 +86,10 @@ def plan_name(draft: Draft, importer: Importer, image: objects.Image, name: str)
 
 def plan_names(draft: Draft, importer: Importer, images: Mapping[str, objects.Image]) -> dict[str, objects.Image]:
     """Gives each image its name, and returns them as they are stored. Raises Refused."""
-    naming = _ImageNamer(draft, importer, replace_apps=True)
-    named = {name: naming.give(name, image) for name, image in images.items()}
-    naming.finish()
-    return named
+    namer = _ImageNamer(draft, importer, replace_apps=True)
+    stored = {name: namer.give(name, image) for name, image in images.items()}
+    namer.finish()
+    return stored
 
 
 class _ImageNamer:
@@ -101,7 +101,8 @@ class _ImageNamer:
         self._store = draft.store
         self._importer = importer
         self._replace_apps = replace_apps
-        self._given: set[tuple[ImageScope, str]] = set()  # with the manifest digest
+        # (scope, manifest digest) of the content that was given a name
+        self._named_digests: set[tuple[ImageScope, str]] = set()
         self._displaced: dict[str, objects.Image] = {}  # by id
         self._created = 0
 
@@ -111,22 +112,25 @@ class _ImageNamer:
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
             self._draft.require_feature_level(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
-            if importer.untrusted and scopes == (SHARED,):  # those are the admins', and hold the packages of upgrades
+            # shared project files belong to admins, and include upgrade packages
+            if importer.untrusted and scopes == (SHARED,):
                 scopes = (ImageScope(importer.tenant),)
         else:
             check_origin(self._store, importer.tenant, f"image {content.meta.name}", origin_of(content))
             if self._replace_apps and not scopes[0].app:
                 self._remove_from_apps(name, content.build.app if content.build.by_deploy else "")
-        named = [self._put(scope, name, content) for scope in scopes]
-        return named[0]
+        stored = [self._store_name(scope, name, content) for scope in scopes]
+        return stored[0]
 
     def finish(self) -> None:
         in_use = images_in_use(self._store) if self._displaced else set()
         for image in self._displaced.values():
             key = scope_of(image), image.manifest_digest
-            named = key in self._given or not _names_of(self._store, image) <= self._displaced.keys()
-            if key in in_use and not named:
-                self._put(scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False)
+            has_name = key in self._named_digests or not _names_of(self._store, image) <= self._displaced.keys()
+            if key in in_use and not has_name:
+                self._store_name(
+                    scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False
+                )
         if self._importer.untrusted and self._created:
             owner = self._importer.owner
             if self._created + sum(tenant_of(image) == owner for image in self._store.table(objects.Image)) > NAMES_MAX:
@@ -134,27 +138,29 @@ class _ImageNamer:
                     f"a tenant can have {NAMES_MAX} image names; remove some with `fairway image prune`", Kind.EXHAUSTED
                 )
 
-    def _put(self, scope: ImageScope, name: str, content: objects.Image, *, displace: bool = True) -> objects.Image:
-        known = image_named(self._store, scope, name)
+    def _store_name(
+        self, scope: ImageScope, name: str, content: objects.Image, *, displace: bool = True
+    ) -> objects.Image:
+        existing = image_named(self._store, scope, name)
         after = deepcopy(content)
         after.app = scope.app
         after.unused_since_unix_ms = 0
-        self._given.add((scope, content.manifest_digest))
+        self._named_digests.add((scope, content.manifest_digest))
         if scope != SHARED:
             after.origin = origin_of(content)
             self._draft.require_feature_level(ACCESS_LEVEL)
-        if known is None:
+        if existing is None:
             after.meta.CopyFrom(objects.Meta(id=self._draft.new_id(), name=name, tenant=scope.tenant, format=1))
             self._draft.create(after)
             self._created += 1
             return after
-        after.meta.CopyFrom(known.meta)
-        if known.manifest_digest == after.manifest_digest:
-            after.node_ids[:] = dict.fromkeys([*known.node_ids, *content.node_ids])
-            after.unused_since_unix_ms = known.unused_since_unix_ms
+        after.meta.CopyFrom(existing.meta)
+        if existing.manifest_digest == after.manifest_digest:
+            after.node_ids[:] = dict.fromkeys([*existing.node_ids, *content.node_ids])
+            after.unused_since_unix_ms = existing.unused_since_unix_ms
         elif displace:
-            self._displaced[known.meta.id] = known
-        if after != known:
+            self._displaced[existing.meta.id] = existing
+        if after != existing:
             self._draft.update(after)
         return after
 
@@ -198,26 +204,26 @@ def users_of(store: Store, image: objects.Image) -> list[str]:
     )
 
 
-def matching_images(among: Iterable[objects.Image], text: str) -> list[objects.Image]:
+def matching_images(candidates: Iterable[objects.Image], text: str) -> list[objects.Image]:
     """Returns the images that match a name, a digest or a digest prefix. Raises Refused if there is none."""
     try:
         name = normalise_reference(text)
     except InvalidRequest:
         name = text
-    images = list(among)
-    found = [image for image in images if image.meta.name in (text, name)]
+    images = list(candidates)
+    matches = [image for image in images if image.meta.name in (text, name)]
     _, at, digest = name.partition("@")
-    if not found and at:
-        found = [image for image in images if digest in (image.manifest_digest, image.index_digest)]
-    if not found and not at and len(text) >= DIGEST_PREFIX_MIN:
+    if not matches and at:
+        matches = [image for image in images if digest in (image.manifest_digest, image.index_digest)]
+    if not matches and not at and len(text) >= DIGEST_PREFIX_MIN:
         prefix = f"sha256:{text.removeprefix('sha256:')}"
-        found = [image for image in images if image.manifest_digest.startswith(prefix)]
-    if not found:
+        matches = [image for image in images if image.manifest_digest.startswith(prefix)]
+    if not matches:
         raise Refused(f"there is no image {text!r}; `fairway image ls` lists them", Kind.NOT_FOUND)
-    return found
+    return matches
 
 
-def one_matching(among: Iterable[objects.Image], text: str, app: str = "") -> objects.Image:
+def one_matching(candidates: Iterable[objects.Image], text: str, app: str = "") -> objects.Image:
     """Returns the one matching image. If a tenant and its apps share the name, it prefers that of `app`, then the
     latest that an app was given, then the tenant's, and takes what another app's deploy has built last.
 
@@ -227,7 +233,7 @@ def one_matching(among: Iterable[objects.Image], text: str, app: str = "") -> ob
         is_private_build = bool(image.app) and image.build.by_deploy
         return bool(app) and image.app == app, not is_private_build, bool(image.app), image.meta.updated_unix_ms
 
-    images = matching_images(among, text)
+    images = matching_images(candidates, text)
     if len({(tenant_of(image), image.meta.name) for image in images}) == 1:
         return max(images, key=rank)
     if len({image.manifest_digest for image in images}) == 1:
@@ -277,11 +283,11 @@ def valid_reference(text: str) -> str:
 def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageRequest) -> list[str]:
     """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
-    found = matching_images(caller_view(store).table(objects.Image), request.image)
-    removed = [image for image in found if _is_own(importer, image)] or found  # the commit refuses the others
-    going = {image.meta.id for image in removed}
+    matches = matching_images(caller_view(store).table(objects.Image), request.image)
+    removed = [image for image in matches if _is_own(importer, image)] or matches  # the commit refuses the others
+    removed_ids = {image.meta.id for image in removed}
     for image in removed:
-        if not request.force and _names_of(store, image) <= going and users_of(unfiltered(store), image):
+        if not request.force and _names_of(store, image) <= removed_ids and users_of(unfiltered(store), image):
             users = ", ".join(users_of(caller_view(store), image)) or "services of another app or tenant"
             raise Refused(
                 f"image {image.meta.name} is used by {users}; remove these first, or use --force", Kind.NOT_POSSIBLE
@@ -303,8 +309,8 @@ def plan_prune(draft: Draft, importer: Importer, request: control.PruneImagesReq
             continue  # a deploy may be about to use them; they go by themselves
         if not _is_own(importer, image):
             continue
-        came_unix_ms = max(image.meta.created_unix_ms, image.pulled_unix_ms)
-        if draft.now_unix_ms - came_unix_ms < request.unused_ms:
+        added_unix_ms = max(image.meta.created_unix_ms, image.pulled_unix_ms)
+        if draft.now_unix_ms - added_unix_ms < request.unused_ms:
             continue
         reply.removed.append(image.meta.name)
         sizes[image.manifest_digest] = image.size_bytes

@@ -1,5 +1,4 @@
-"""Pulls images on the host that leads; the other hosts fetch them from it and from each other, so that a registry is
-read once."""
+"""Pulls images on the leader. Other hosts fetch them from it and from each other, so a registry is read only once."""
 
 from __future__ import annotations
 
@@ -102,23 +101,26 @@ class ImagePulls:
         """Returns the importer's image, and whether it was already there. Without `refresh`, no registry is
         contacted if the importer has an image of that name. Raises Refused."""
         try:
-            name, parts = normalise_reference(text), parse_name(text)
+            name = normalise_reference(text)
+            parts = parse_name(text)
         except InvalidRequest as error:
             raise Refused(str(error)) from error
         store = self._context.store
         async with self._name_lock(importer.scopes, name):
-            found = {scope: find_image(store, importer.lookup(store, scope), name) for scope in importer.scopes}
-            known = next(filter(None, found.values()), None)
+            images_by_scope = {
+                scope: find_image(store, importer.lookup(store, scope), name) for scope in importer.scopes
+            }
+            existing = next(filter(None, images_by_scope.values()), None)
             if not refresh:
-                missing = tuple(scope for scope, image in found.items() if image is None)
-                if known is not None and not missing:
-                    return known, True
+                missing = tuple(scope for scope, image in images_by_scope.items() if image is None)
+                if existing is not None and not missing:
+                    return existing, True
                 importer = importer._replace(scopes=missing)
-                known = None
+                existing = None
             check_origin(store, importer.tenant, f"image {text}", repository_of(name))
             try:
                 with trio.fail_after(PULL_S_MAX):
-                    return await self._pull(_Pull(importer, writes, name, parts, refresh, progress), known)
+                    return await self._pull(_Pull(importer, writes, name, parts, refresh, progress), existing)
             except RuntimeFailure as error:
                 raise as_refusal(error) from error
             except trio.TooSlowError:
@@ -126,7 +128,7 @@ class ImagePulls:
 
     async def check(self, importer: Importer, registry: objects.Registry) -> None:
         """Checks that a registry accepts this login. Raises Refused."""
-        from runtime.registry.client import RegistryClient  # see puller
+        from runtime.registry.client import RegistryClient  # imported late, as in `puller`
 
         settings = registries.with_cluster_settings(self._context.store, registry)
         endpoint = registries.endpoint(settings, self._password_of)
@@ -139,7 +141,7 @@ class ImagePulls:
             raise as_refusal(error) from error
 
     def puller(self, importer: Importer) -> Puller:
-        from runtime.registry.pull import Puller  # some MiB of memory that only a host which pulls pays for
+        from runtime.registry.pull import Puller  # imported late: it costs some MiB, and most hosts never pull
 
         return Puller(partial(self._endpoint_of, importer), self._may_connect(importer))
 
@@ -147,16 +149,16 @@ class ImagePulls:
         """Returns the mirrors, followed by the registry itself."""
         return registries.sources(self._context.store, importer.tenant, parts, self._password_of)
 
-    async def _pull(self, pull: _Pull, known: objects.Image | None) -> tuple[objects.Image, bool]:
+    async def _pull(self, pull: _Pull, existing: objects.Image | None) -> tuple[objects.Image, bool]:
         store = self._context.store
         importer = pull.importer
         parts = pull.parts
         sources = self.sources(importer, parts)
         async with self.limiter.slot(PULLS, importer) as reservation, self.puller(importer) as puller:
-            if known is not None and known.node_ids and allows(store, importer.tenant, origin_of(known)):
+            if existing is not None and existing.node_ids and allows(store, importer.tenant, origin_of(existing)):
                 digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
-                if digest in (known.index_digest or known.manifest_digest, known.manifest_digest):
-                    return await self._confirm(pull, known), True  # a host has it, and the check cost no pull
+                if digest in (existing.index_digest or existing.manifest_digest, existing.manifest_digest):
+                    return await self._confirm(pull, existing), True  # a host has it, and the check cost no pull
             resolved = await puller.resolve(pull.name, parts.reference, sources, host_architecture())
             manifest = resolved.manifest
             expected = LoadedImage(pull.name, manifest.digest, manifest.config.digest, "", "", manifest.total_bytes)
@@ -172,7 +174,7 @@ class ImagePulls:
         progress.begin(manifest.layers)
         logger.info("pulling image %s (%s) for tenant %s", pull.name, resolved.digest, pull.importer.tenant)
         # Other hosts wait for the end of the pull, and no task may ever need the image on this one.
-        alone = len(self._context.store.table(objects.Node)) == 1
+        is_only_host = len(self._context.store.table(objects.Node)) == 1
         with self.offers.of(manifest) as offer:
 
             def note(layer: Blob, done_bytes: int, here: bool) -> None:
@@ -182,7 +184,7 @@ class ImagePulls:
 
             on_hosts = replace(resolved, name=name_on_hosts(pull.importer.scopes[0], pull.name, manifest.digest))
             proof = await self._proof(pull.importer)
-            pulled = await puller.fetch(self._images, on_hosts, note, unpack=alone, proof=proof)
+            pulled = await puller.fetch(self._images, on_hosts, note, unpack=is_only_host, proof=proof)
             images = await pull.writes.commit(self._arrival(pull, replace(pulled.image, name=pull.name), resolved))
         return images[0]
 
@@ -191,13 +193,13 @@ class ImagePulls:
         node_id = self._context.identity.node_id
         return lambda draft: plan_arrival(draft, pull.importer, arrived, node_id, replace_apps=pull.refresh)
 
-    async def _confirm(self, pull: _Pull, known: objects.Image) -> objects.Image:
+    async def _confirm(self, pull: _Pull, existing: objects.Image) -> objects.Image:
         """Points the name at an up-to-date image again, since an app's own image of this name may be outdated."""
         if pull.parts.by_digest:
-            return known
+            return existing
 
         def plan(draft: Draft) -> objects.Image:
-            current = draft.store.get(objects.Image, known.meta.id)
+            current = draft.store.get(objects.Image, existing.meta.id)
             if current is None:
                 raise Refused(f"image {pull.name} was removed meanwhile; try again", Kind.CONFLICT)
             return plan_name(draft, pull.importer, current, pull.name)
@@ -210,13 +212,13 @@ class ImagePulls:
         if not importer.untrusted and importer.scopes == (SHARED,):
             return None
         store = self._context.store
-        scopes = {found_scope for scope in importer.scopes for found_scope in importer.lookup(store, scope)}
-        own = {
+        scopes = {lookup_scope for scope in importer.scopes for lookup_scope in importer.lookup(store, scope)}
+        digests = {
             image.manifest_digest
             for image in store.table(objects.Image)
             if scope_of(image) in scopes and not is_project_files(image.meta.name)
         }
-        return Proof(await self._images.claims(own), self.limiter.folder)
+        return Proof(await self._images.claims(digests), self.limiter.folder)
 
     def _may_connect(self, importer: Importer) -> MayConnect | None:
         return InternalAddresses(self._context.store, importer.tenant).may_connect if importer.untrusted else None

@@ -37,31 +37,33 @@ def find_registry(store: Store, tenant: str, name: str) -> objects.Registry | No
 
 def settings_for(store: Store, tenant: str, name: str) -> objects.Registry:
     """Returns the effective settings for a tenant's pulls. `store` must be the unfiltered store."""
-    own = find_registry(store, tenant, name) or objects.Registry(meta=objects.Meta(name=name))
-    return with_cluster_settings(store, own)
+    settings = find_registry(store, tenant, name) or objects.Registry(meta=objects.Meta(name=name))
+    return with_cluster_settings(store, settings)
 
 
-def with_cluster_settings(store: Store, own: objects.Registry) -> objects.Registry:
+def with_cluster_settings(store: Store, settings: objects.Registry) -> objects.Registry:
     """Fills in the cluster's connection settings where an admin set none for the tenant. A login is never inherited."""
-    shared = store.table(objects.Registry).unique("name", own.meta.name)
-    if shared is None or shared.meta.id == own.meta.id:
-        return own
-    merged = deepcopy(own)
-    merged.insecure = own.insecure or shared.insecure
-    merged.ca_pem = own.ca_pem or shared.ca_pem
-    merged.mirrors[:] = own.mirrors or shared.mirrors
+    shared = store.table(objects.Registry).unique("name", settings.meta.name)
+    if shared is None or shared.meta.id == settings.meta.id:
+        return settings
+    merged = deepcopy(settings)
+    merged.insecure = settings.insecure or shared.insecure
+    merged.ca_pem = settings.ca_pem or shared.ca_pem
+    merged.mirrors[:] = settings.mirrors or shared.mirrors
     return merged
 
 
-def updated(known: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
+def updated(
+    existing: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes
+) -> objects.Registry:
     """Returns the registry with the request applied. `sealed` is the login's password. Raises Refused."""
     try:
         check_update(request)
     except ValueError as error:
         raise Refused(str(error)) from error
     after = objects.Registry()
-    if known is not None:
-        after.CopyFrom(known)
+    if existing is not None:
+        after.CopyFrom(existing)
     after.meta.name = checked_name(request.registry)
     after.meta.format = 1
     if request.HasField("insecure"):
@@ -92,17 +94,17 @@ def updated(known: objects.Registry | None, request: control.UpdateRegistryReque
 
 def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryRequest, sealed: bytes) -> objects.Registry:
     """Updates a registry's settings, and deletes an entry that becomes empty. Raises Refused."""
-    known = find_registry(draft.store, tenant, checked_name(request.registry))
-    after = updated(known, request, sealed)
+    existing = find_registry(draft.store, tenant, checked_name(request.registry))
+    after = updated(existing, request, sealed)
     after.meta.tenant = tenant_scope(draft.store, tenant).tenant
-    says_nothing = not (after.user or any(admin_settings(after)))
+    is_empty = not (after.user or any(admin_settings(after)))
     if after.credential_helper:
         draft.require_feature_level(DATA_LEVEL)  # an older leader would pull without it
     if after.meta.tenant or after.allow_internal:
         draft.require_feature_level(ACCESS_LEVEL)
-    if known is None and says_nothing:
+    if existing is None and is_empty:
         return after
-    if known is None:
+    if existing is None:
         if (
             sum(registry.meta.tenant == after.meta.tenant for registry in draft.store.table(objects.Registry))
             >= REGISTRIES_MAX
@@ -110,19 +112,19 @@ def plan_update(draft: Draft, tenant: str, request: control.UpdateRegistryReques
             raise Refused(f"there are {REGISTRIES_MAX} registries already", Kind.EXHAUSTED)
         after.meta.id = draft.new_id()
         draft.create(after)
-    elif says_nothing:
-        draft.delete(known)
-    elif after != known:
+    elif is_empty:
+        draft.delete(existing)
+    elif after != existing:
         draft.update(after)
     return without_secrets(after)
 
 
 def plan_removal(draft: Draft, tenant: str, text: str) -> None:
     """Deletes a registry's settings. Raises Refused."""
-    known = find_registry(draft.store, tenant, checked_name(text))
-    if known is None:
+    existing = find_registry(draft.store, tenant, checked_name(text))
+    if existing is None:
         raise Refused(f"there are no settings for registry {text}; `fairway registry ls` lists them", Kind.NOT_FOUND)
-    draft.delete(known)
+    draft.delete(existing)
 
 
 def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoint:
@@ -134,11 +136,11 @@ def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoin
 
 def sources(store: Store, tenant: str, image: ImageName, open_password: OpenPassword) -> list[Source]:
     """Returns where to pull an image from: its registry's mirrors, then the registry. Raises Refused."""
-    own = settings_for(store, tenant, image.registry)
-    found = []
-    for mirror in own.mirrors:
+    settings = settings_for(store, tenant, image.registry)
+    pull_sources = []
+    for mirror in settings.mirrors:
         host, path = parse_mirror(mirror)
         repository = f"{path}/{image.repository}" if path else image.repository
-        found.append(Source(endpoint(settings_for(store, tenant, host), open_password), repository))
-    found.append(Source(endpoint(own, open_password), image.repository))
-    return found
+        pull_sources.append(Source(endpoint(settings_for(store, tenant, host), open_password), repository))
+    pull_sources.append(Source(endpoint(settings, open_password), image.repository))
+    return pull_sources

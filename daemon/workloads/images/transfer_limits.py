@@ -19,7 +19,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.formatting import bytes_text
 
-WAITING_MAX = 100  # for a slot
+WAITING_MAX = 100  # transfers that may wait for a slot
 ARCHIVE_OVERHEAD_BYTES = 1 << 20  # an archive is a little larger than its images
 
 
@@ -87,7 +87,7 @@ class Reservation:
 
     limiter: TransferLimiter
     importer: Importer
-    quota_headroom_bytes: int | None  # of the tenant's quota when it began; None: no quota
+    quota_headroom_bytes: int | None  # what was left of the tenant's quota when the transfer began; None: no quota
     size_bytes: int = 0
 
     def grow_to(self, size_bytes: int) -> None:

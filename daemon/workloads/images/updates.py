@@ -30,9 +30,9 @@ logger = logging.getLogger(__name__)
 if TYPE_CHECKING:
     from runtime.registry.pull import Puller
 
-CHECKS_AT_ONCE_MAX = 4  # of one tenant
-CHECK_S_MAX = 120.0  # of one image
-AGAIN_S = 86_400.0  # for the alert
+CHECKS_AT_ONCE_MAX = 4  # per tenant
+CHECK_S_MAX = 120.0  # timeout for one image
+AGAIN_S = 86_400.0  # between two checks of an image for the outdated-image alert
 AGAIN_AFTER_FAILURE_S = 3_600.0
 POLL_INTERVAL_S = 600.0
 
@@ -79,32 +79,32 @@ class ImageUpdates:
             users.setdefault(_running_image(self._voter.store, service), []).append(
                 f"{service.app}/{service.meta.name}"
             )
-        found = await self._check_all(users, untrusted)
+        updates = await self._check_all(users, untrusted)
         for running, names in users.items():
-            found[running].services.extend(sorted(names))
-        return [found[key] for key in sorted(found)]
+            updates[running].services.extend(sorted(names))
+        return [updates[key] for key in sorted(updates)]
 
     async def _work(self) -> None:
         store = self._voter.store
         now_s = trio.current_time()
-        wanted = {
+        running_images = {
             service.meta.id: _running_image(store, service)
             for service in store.table(objects.Service).where(_wants_alert)
         }
-        images = set(wanted.values())
+        images = set(running_images.values())
         self._checked = {key: last for key, last in self._checked.items() if key in images and last[1] > now_s}
         for key, update in (await self._check_all(images - self._checked.keys(), False)).items():
             self._checked[key] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
-        self.of_services = {service_id: self._checked[key][0] for service_id, key in wanted.items()}
+        self.of_services = {service_id: self._checked[key][0] for service_id, key in running_images.items()}
 
     async def _check_all(self, images: Iterable[_RunningImage], untrusted: bool) -> dict[_RunningImage, ImageUpdate]:
-        found = {
+        updates = {
             image: ImageUpdate(image=image.image, tenant=image.tenant, running_digest=image.digest) for image in images
         }
         async with trio.open_nursery() as nursery:
-            for running, update in found.items():
+            for running, update in updates.items():
                 nursery.start_soon(self._check, running, untrusted, update)
-        return found
+        return updates
 
     async def _check(self, running: _RunningImage, untrusted: bool, update: ImageUpdate) -> None:
         tagged, at, _ = running.image.partition("@")
@@ -116,7 +116,7 @@ class ImageUpdates:
         importer = Importer(tenant, (tenant_scope(store, tenant),), untrusted or tenant in Strictness(store))
         update.state = ImageUpdate.STATE_UNKNOWN
         async with self._limiters.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
-            with trio.move_on_after(CHECK_S_MAX) as waiting:
+            with trio.move_on_after(CHECK_S_MAX) as timeout:
                 try:
                     check_origin(store, tenant, f"image {tagged}", repository_of(normalise_reference(tagged)))
                     parts = parse_name(tagged)
@@ -128,7 +128,7 @@ class ImageUpdates:
                 except Exception as error:  # it must not end the checks of other images
                     update.problem = describe(error)
                     logger.exception("image %s cannot be checked", tagged)
-            if waiting.cancelled_caught:
+            if timeout.cancelled_caught:
                 update.problem = f"the registry did not answer within {CHECK_S_MAX:g} s"
 
 
@@ -136,23 +136,26 @@ async def _query_registry(
     puller: Puller, sources: Sequence[Source], tag: str, running: _RunningImage, update: ImageUpdate
 ) -> None:
     async def digest_at(source: Source) -> str:
-        if (now := await puller.digest_now(source, tag)) and now in (running.digest, running.index_digest):
+        if (current_digest := await puller.digest_now(source, tag)) and current_digest in (
+            running.digest,
+            running.index_digest,
+        ):
             return running.digest
         # An index also changes when only another architecture's image does.
         return await puller.platform_digest(source, tag, host_architecture())
 
-    digest = await _first(sources, digest_at)
+    digest = await _first_answer(sources, digest_at)
     if digest == running.digest:
         update.state = ImageUpdate.STATE_CURRENT
     else:
         update.state = ImageUpdate.STATE_NEW_DIGEST
         update.new_digest = digest
     if any(map(str.isdigit, tag)):
-        tags = await _first(sources, puller.tags)
+        tags = await _first_answer(sources, puller.tags)
         update.newer_tag, update.newer_major_tag = await trio.to_thread.run_sync(newer_tags, tag, tags)
 
 
-async def _first(sources: Sequence[Source], ask: Callable[[Source], Awaitable[T]]) -> T:
+async def _first_answer(sources: Sequence[Source], ask: Callable[[Source], Awaitable[T]]) -> T:
     """Returns the first successful answer. If all sources fail, raises the first one's error."""
     failures = []
     for source in sources:

@@ -7,28 +7,28 @@ from collections.abc import Iterable
 
 _TAG = re.compile(r"([A-Za-z_-]*)(\d+(?:\.\d+)*)(-.*)?", re.ASCII)
 _BUILD = re.compile(r"-(?:(ls|r)\d+|(?=\d*[a-f])[0-9a-f]{7,40})$")  # differs with each version: -ls42, -r3, a commit
-DIGITS_MORE_MAX = 1  # of the major version; with more, it is a date or a build number
+DIGITS_MORE_MAX = 1  # extra digits in the major version; with more, it is a date or a build number
 
 
-def newer_tags(tag: str, among: Iterable[str]) -> tuple[str, str]:
+def newer_tags(tag: str, tags: Iterable[str]) -> tuple[str, str]:
     """Returns the highest later tag with the same major version, and with a higher one; each empty if there is none.
 
     Only tags of the same shape count: 16.2-alpine is followed by 16.3-alpine, and not by 17, 16.3.1 or 17.0-rc1.
     """
-    if (own := _parse_tag(tag)) is None:
+    if (parsed := _parse_tag(tag)) is None:
         return "", ""
-    shape, version = own
+    shape, version = parsed
     digits_max = len(str(version[0])) + DIGITS_MORE_MAX
     later = sorted(
-        (found[1], candidate_tag)
-        for candidate_tag in among
-        if (found := _parse_tag(candidate_tag))
-        and found[0] == shape
-        and found[1] > version
-        and len(str(found[1][0])) <= digits_max
+        (candidate[1], candidate_tag)
+        for candidate_tag in tags
+        if (candidate := _parse_tag(candidate_tag))
+        and candidate[0] == shape
+        and candidate[1] > version
+        and len(str(candidate[1][0])) <= digits_max
     )
-    same = [candidate_tag for numbers, candidate_tag in later if numbers[0] == version[0]]
-    return same[-1] if same else "", later[-1][1] if len(later) > len(same) else ""
+    same_major = [candidate_tag for numbers, candidate_tag in later if numbers[0] == version[0]]
+    return same_major[-1] if same_major else "", later[-1][1] if len(later) > len(same_major) else ""
 
 
 def _parse_tag(tag: str) -> tuple[tuple[str, int, str], tuple[int, ...]] | None:

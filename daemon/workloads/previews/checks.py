@@ -16,9 +16,9 @@ from spec.volumes.mounts import FILE_KIND_NAMES
 
 
 def check_preview(store: Store, app: control.AppSpec) -> None:
-    """Raises Refused with all that the app's files must leave out."""
-    problems = [*_of_shared_parts(app)]
-    taken = {
+    """Checks that the app can be a preview. Raises Refused with everything that its files must leave out."""
+    problems = [*_sharing_problems(app)]
+    taken_hosts = {
         host
         for service in routed_services(unfiltered(store))
         if (service.meta.tenant, service.app) != (app.tenant, app.name) and not service.removing
@@ -27,35 +27,36 @@ def check_preview(store: Store, app: control.AppSpec) -> None:
     }
     for name in sorted(app.services):
         spec = app.services[name]
-        found = (*_of_hosts(spec), *_of_files(app, spec), *_of_routes(spec, taken))
-        problems += [f"service {name} {problem}" for problem in dict.fromkeys(found)]
+        service_problems = (*_host_problems(spec), *_file_problems(app, spec), *_route_problems(spec, taken_hosts))
+        problems += [f"service {name} {problem}" for problem in dict.fromkeys(service_problems)]
     if problems:
         heading = "a preview cannot share anything with other apps; leave these out, or `!reset` them in an override:"
         refuse_problems([f"  {problem}" for problem in problems], heading)
 
 
 def check_not_using_previews(store: Store, services: Iterable[objects.Service]) -> None:
-    """Raises Refused if one of the services uses a network, volume, secret or config of a preview."""
+    """Checks that none of the services uses a network, volume, secret or config of a preview. Raises Refused."""
     for service in services:
-        parts = [
+        externals = [
             *(store.get(objects.Network, network_id) for network_id in service.spec.external_networks.values()),
             *(store.get(objects.Volume, volume_id) for volume_id in service.spec.external_volumes.values()),
             *(store.get(objects.TaskFile, file.file_id) for file in all_files(service.spec)),
         ]
-        for part in filter(None, parts):
-            owner = store.table(objects.App).unique("name", (part.meta.tenant, part.app))
-            if owner is not None and owner.lifetime_ms and part.app != service.app:
+        for external in filter(None, externals):
+            owner = store.table(objects.App).unique("name", (external.meta.tenant, external.app))
+            if owner is not None and owner.lifetime_ms and external.app != service.app:
                 raise Refused(
-                    f"service {service.meta.name} cannot use {part.meta.name} of {part.app}, which is a preview",
+                    f"service {service.meta.name} cannot use {external.meta.name} of {external.app}, "
+                    "which is a preview",
                     Kind.NOT_POSSIBLE,
                 )
 
 
-def _of_shared_parts(app: control.AppSpec) -> Iterator[str]:
-    for word, parts in (("network", app.networks), ("volume", app.volumes)):
-        for name in sorted(parts):
-            if parts[name].external or parts[name].shared_name:
-                yield f"{word} {name} {'is external' if parts[name].external else 'has a fixed name'}"
+def _sharing_problems(app: control.AppSpec) -> Iterator[str]:
+    for kind_name, specs in (("network", app.networks), ("volume", app.volumes)):
+        for name in sorted(specs):
+            if specs[name].external or specs[name].shared_name:
+                yield f"{kind_name} {name} {'is external' if specs[name].external else 'has a fixed name'}"
     for name in sorted(app.volumes):
         volume = app.volumes[name]
         if volume.HasField("backup"):
@@ -64,7 +65,7 @@ def _of_shared_parts(app: control.AppSpec) -> Iterator[str]:
             yield f"volume {name} is mounted from elsewhere"
 
 
-def _of_hosts(spec: objects.ServiceSpec) -> Iterator[str]:
+def _host_problems(spec: objects.ServiceSpec) -> Iterator[str]:
     container = spec.container
     for port in spec.ports:
         if port.published and not port.published_last:
@@ -82,16 +83,16 @@ def _of_hosts(spec: objects.ServiceSpec) -> Iterator[str]:
         yield "has external links"
 
 
-def _of_files(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
-    own = {(file.kind, file.name) for file in app.files}
+def _file_problems(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
+    app_files = {(file.kind, file.name) for file in app.files}
     for mount in all_files(spec):
-        if (mount.kind, mount.name) not in own:
+        if (mount.kind, mount.name) not in app_files:
             yield f"uses the external {FILE_KIND_NAMES[mount.kind]} {mount.name}"
         elif not mount.name.startswith(f"{app.name}_"):
             yield f"uses the {FILE_KIND_NAMES[mount.kind]} {mount.name}, which has a fixed name"
 
 
-def _of_routes(spec: objects.ServiceSpec, taken: set[str]) -> Iterator[str]:
+def _route_problems(spec: objects.ServiceSpec, taken: set[str]) -> Iterator[str]:
     for route in spec.http.routes:
         if not route.hosts or any(host.startswith("*") for host in route.hosts):
             yield "has a route for more than its own host names"

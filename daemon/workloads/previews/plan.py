@@ -25,30 +25,31 @@ OVERDUE_GRACE_MS = 3_600_000
 Expiry = tuple[str, int]  # the id of an app, and the time that its last deploy has set
 
 
-def lifetime_of(store: Store, app: control.AppSpec, asked_ms: int) -> int:
+def lifetime_of(store: Store, app: control.AppSpec, requested_ms: int) -> int:
     """Returns how long the app lives after this deploy, or 0 if it is no preview. Raises Refused."""
     key = app.tenant, app.name
     before = store.table(objects.App).unique("name", key)
-    if asked_ms:
+    if requested_ms:
         require_level(store, RELEASES_LEVEL, "previews")
-        if not LIFETIME_MS_MIN <= asked_ms <= LIFETIME_MS_MAX:
+        if not LIFETIME_MS_MIN <= requested_ms <= LIFETIME_MS_MAX:
             raise Refused("a preview lives for at least a minute, and at most a year")
         exists = before is not None or store.table(objects.Volume).by("app", key)
         if exists and not (before is not None and before.lifetime_ms):
-            what = f"app {app.name} exists" if before is not None else f"there are volumes of an app {app.name}"
+            conflict = f"app {app.name} exists" if before is not None else f"there are volumes of an app {app.name}"
             raise Refused(
-                f"{what}, and it is no preview: --expires would delete its data. Give the preview its own --name",
+                f"{conflict}, and it is no preview: --expires would delete its data. Give the preview its own --name",
                 Kind.CONFLICT,
             )
-    if lifetime_ms := asked_ms or (before.lifetime_ms if before is not None else 0):
+    if lifetime_ms := requested_ms or (before.lifetime_ms if before is not None else 0):
         check_preview(store, app)
     return lifetime_ms
 
 
 def renew(draft: Draft, app: objects.App, lifetime_ms: int) -> None:
-    """Lets the app, which is the draft's own, live that long from now."""
+    """Makes the app expire `lifetime_ms` from now, unless that is 0. `app` is the draft's editable copy."""
     if lifetime_ms:
-        app.lifetime_ms, app.expires_unix_ms = lifetime_ms, draft.now_unix_ms + lifetime_ms
+        app.lifetime_ms = lifetime_ms
+        app.expires_unix_ms = draft.now_unix_ms + lifetime_ms
         app.expired = False
 
 

@@ -1,4 +1,4 @@
-"""Restarts the services of an app by name, each when the one before it works again. Pure."""
+"""Restarts the services of an app in name order, each once the one before it works again. Pure."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def plan_app_restart(draft: Draft, name: str, actor: str, author: Author) -> Res
     reply = RestartReply()
     if stopped:
         reply.started.extend(plan_start(draft, ServicesRequest(app=name, names=stopped)))
-        _await(draft, app, [services[key] for key in stopped if not is_job(services[key].spec)])
+        _wait_for(draft, app, [services[key] for key in stopped if not is_job(services[key].spec)])
     else:
         _restart_next(draft, app)
     reply.services.extend(filter(None, (draft.get(Service, services[key].meta.id) for key in running)))
@@ -78,14 +78,17 @@ def _restart_on_behalf(app: App, draft: Draft) -> None:
 
 
 def _restart_next(draft: Draft, app: App) -> None:
-    """Passes over a service that was stopped or removed meanwhile. `app` is the draft's own. Raises Refused."""
+    """Restarts the next service, skipping those that were stopped or removed meanwhile. Raises Refused.
+
+    `app` is the draft's editable copy.
+    """
     services = services_of(draft.store, app)
-    left = [name for name in app.restart.waiting if name in services and _can_restart(services[name])]
-    app.restart.waiting[:] = left[1:]
-    _await(draft, app, [restart_service(draft, services[left[0]]).service] if left else [])
+    remaining = [name for name in app.restart.waiting if name in services and _can_restart(services[name])]
+    app.restart.waiting[:] = remaining[1:]
+    _wait_for(draft, app, [restart_service(draft, services[remaining[0]]).service] if remaining else [])
 
 
-def _await(draft: Draft, app: App, services: Iterable[Service]) -> None:
+def _wait_for(draft: Draft, app: App, services: Iterable[Service]) -> None:
     """Makes the next step wait for these services, or forgets the request if no step is left."""
     if not app.restart.waiting:
         app.ClearField("restart")

@@ -37,8 +37,8 @@ def release_loop(voter: VoterContext, admit: Admit) -> Loop:
         for service in store.table(Service).where(in_transition):
             apps.add((store.table(App).unique("name", (service.meta.tenant, service.app)) or App()).meta.id)
         has_timer = [await advance_release(voter, app_id, admit, boundary) for app_id in sorted(apps)]
-        going = any(release.state == Release.STATE_GOING for _, release in undecided_releases(store))
-        return GOING_POLL_S if going or any(has_timer) else None
+        is_in_progress = any(release.state == Release.STATE_GOING for _, release in undecided_releases(store))
+        return GOING_POLL_S if is_in_progress or any(has_timer) else None
 
     def wakes(batch: ChangeBatch) -> bool:
         tables = ("releases", "services", "tasks") if voter.store.table(Service).where(in_transition) else ("releases",)

@@ -32,14 +32,14 @@ def list_releases(store: Store, app: objects.App) -> ListReleasesReply:
 
 def verdict_on(store: Store, app: objects.App, number: int) -> Release:
     """Returns the stored outcome of a release. One that is no longer kept counts as unfinished."""
-    found = store.table(Release).unique("name", (*key_of(app), str(number))) or Release(state=Release.STATE_UNFINISHED)
+    stored = store.table(Release).unique("name", (*key_of(app), str(number))) or Release(state=Release.STATE_UNFINISHED)
     return Release(
         number=number,
-        state=found.state,
-        message=found.message,
-        changed=found.changed,
-        rolled_back=found.rolled_back,
-        roll_back_on_failure=found.roll_back_on_failure,
+        state=stored.state,
+        message=stored.message,
+        changed=stored.changed,
+        rolled_back=stored.rolled_back,
+        roll_back_on_failure=stored.roll_back_on_failure,
     )
 
 
@@ -52,11 +52,11 @@ def unproven_services(store: Store, app: objects.App, now_unix_ms: int) -> Seque
 
 
 def _summary(release: Release) -> Release:
-    short = deepcopy(release)
+    summary = deepcopy(release)
     for name, released in release.services.items():
         container = objects.ContainerSpec(image=released.spec.container.image, files=released.spec.container.files)
-        short.services[name].spec.CopyFrom(objects.ServiceSpec(container=container, replicas=released.spec.replicas))
-    return short
+        summary.services[name].spec.CopyFrom(objects.ServiceSpec(container=container, replicas=released.spec.replicas))
+    return summary
 
 
 def _running_releases(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
@@ -68,24 +68,23 @@ def _running_releases(store: Store, releases: Sequence[Release], service: object
 
 
 def release_changes(before: Release, after: Release) -> control.PlanAppReply:
-    """Describes what a deploy of `after` changes in `before`. Both must have their variables opened."""
+    """Describes what a deploy of `after` changes in `before`. Both must have their variables decrypted."""
     reply = control.PlanAppReply(
         networks_created=sorted(set(after.networks) - set(before.networks)),
         networks_removed=sorted(set(before.networks) - set(after.networks)),
     )
     for name in sorted({*before.services, *after.services}):
-        was = before.services.get(name)
-        now = after.services.get(name)
+        old = before.services.get(name)
+        new = after.services.get(name)
         change = reply.changes.add(service=name)
-        change.replicas_before, change.replicas_after = (
-            (released or ReleasedService()).spec.replicas for released in (was, now)
-        )
-        if was is None or now is None:
-            change.action = Change.CREATE if was is None else Change.REMOVE
+        change.replicas_before = (old or ReleasedService()).spec.replicas
+        change.replicas_after = (new or ReleasedService()).spec.replicas
+        if old is None or new is None:
+            change.action = Change.CREATE if old is None else Change.REMOVE
             continue
-        reasons, quiet_reasons = spec_changes(was.spec, now.spec)
-        reasons += image_change(was.spec, was.image_digest, now.spec, now.image_digest)
-        change.reasons.extend([*reasons, *Pairs().changes("label", was.labels, now.labels), *quiet_reasons])
+        reasons, in_place_reasons = spec_changes(old.spec, new.spec)
+        reasons += image_change(old.spec, old.image_digest, new.spec, new.image_digest)
+        change.reasons.extend([*reasons, *Pairs().changes("label", old.labels, new.labels), *in_place_reasons])
         if change.reasons or change.replicas_before != change.replicas_after:
             change.action = Change.UPDATE if change.reasons else Change.SCALE
     return reply

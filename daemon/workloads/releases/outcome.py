@@ -20,9 +20,9 @@ from proto.rules.deploy_outcome import settle_s, tries_max
 from raft.store import Store
 from spec.formatting import duration_text
 
-PROGRESS_MS_MAX = 600_000  # for which a new task may stay as it is without being ready, besides its start period
-RECOVERY_MS = 60_000  # for which a task that has failed too often must stay ready
-STEP_MS_MAX = 60_000  # for which a task that may run to its end is waited for
+PROGRESS_MS_MAX = 600_000  # how long a new task may be neither ready nor progressing, plus its start period
+RECOVERY_MS = 60_000  # how long a task that has failed too often must stay ready
+STEP_MS_MAX = 60_000  # how long to wait for a task that may be meant to run to completion
 MESSAGE_CHARACTERS_MAX = 500
 Rollout = objects.Rollout
 
@@ -44,13 +44,13 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
     if removed := set(app.starting) - services.keys():
         return _failed(f"{min(removed)} was removed before it took over")
     judge = Judge(store, services, release, now_unix_ms, settle)
-    found = {name: judge.service(services[name]) for name in sorted(release.changed) if name in services}
-    for name, outcome in found.items():
+    outcomes = {name: judge.service(services[name]) for name in sorted(release.changed) if name in services}
+    for name, outcome in outcomes.items():
         if outcome.state == Release.STATE_FAILED:
             return _failed(f"{name}: {outcome.message}")
-    if GOING in found.values():  # which may be what the others wait for
+    if GOING in outcomes.values():  # the stalled services may be waiting for that one
         return GOING
-    stalled = (_failed(f"{name} {outcome.message}") for name, outcome in found.items() if outcome != DONE)
+    stalled = (_failed(f"{name} {outcome.message}") for name, outcome in outcomes.items() if outcome != DONE)
     outcome = next(stalled, DONE)
     return GOING if outcome == DONE and _awaits_switch(services) else outcome
 
@@ -74,10 +74,12 @@ def _awaits_switch(services: Mapping[str, objects.Service]) -> bool:
 
 
 def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Outcome) -> Release:
-    """Stores the end of the current release, with what was not known at its deploy, and returns the release. One that
-    has failed changes only if it works after all."""
-    is_news = outcome == DONE if before.state == Release.STATE_FAILED else outcome != GOING
-    if not is_news or before.state not in (Release.STATE_GOING, Release.STATE_FAILED):
+    """Stores the outcome of the current release, with what was not known at its deploy, and returns the release.
+
+    A failed release changes only if it works after all.
+    """
+    has_changed = outcome == DONE if before.state == Release.STATE_FAILED else outcome != GOING
+    if not has_changed or before.state not in (Release.STATE_GOING, Release.STATE_FAILED):
         return before
     release = draft.edit(before)
     release.state = outcome.state
@@ -110,6 +112,8 @@ def _current_tasks(store: Store, service: objects.Service) -> list[objects.Task]
 
 @dataclass(frozen=True)
 class Judge:
+    """Judges the services of one release. For `settle`, see `outcome_of`."""
+
     store: Store
     services: Mapping[str, objects.Service]
     release: Release
@@ -117,6 +121,7 @@ class Judge:
     settle: bool
 
     def service(self, service: objects.Service) -> Outcome:
+        """Returns the outcome of the release for one service."""
         if service.skipped or service.spec.HasField("schedule"):
             return DONE
         if is_cancelled(service):
@@ -134,30 +139,32 @@ class Judge:
             return _failed(rollout.message)
         tasks = _current_tasks(self.store, service)
         if rollout.state == Rollout.STATE_WAITING and (
-            failed := self._failure(service, tasks, tasks_of(service.meta.id))
+            failure := self._failure(service, tasks, tasks_of(service.meta.id))
         ):
-            return _failed(failed)
+            return _failed(failure)
         if rollout.state in (Rollout.STATE_PAUSED, Rollout.STATE_WAITING):
             return GOING
-        present = [task for task in tasks_of(service.meta.id) if wanted(task)]
-        if present and all(map(kept, present)) and not is_job(service.spec):
+        wanted_tasks = [task for task in tasks_of(service.meta.id) if wanted(task)]
+        if wanted_tasks and all(map(kept, wanted_tasks)) and not is_job(service.spec):
             return DONE  # its hosts are cut off, and its rollout begins on their return
         since_unix_ms = self._could_start_at(service)
-        has_no_host = is_global(service.spec) and not (is_job(service.spec) or present)
-        if waiting := "has no host" if has_no_host else waits_for(service, self.services.get, tasks_of):
+        has_no_host = is_global(service.spec) and not (is_job(service.spec) or wanted_tasks)
+        if wait_reason := "has no host" if has_no_host else waits_for(service, self.services.get, tasks_of):
             return (
-                Outcome(Release.STATE_GOING, waiting) if self.now_unix_ms - since_unix_ms > PROGRESS_MS_MAX else GOING
+                Outcome(Release.STATE_GOING, wait_reason)
+                if self.now_unix_ms - since_unix_ms > PROGRESS_MS_MAX
+                else GOING
             )
-        if late := next(filter(partial(self._is_late, service, since_unix_ms), tasks), None):
-            why = f": {late.status.message}" if late.status.message else ""
-            return _failed(f"{late.meta.name} is not ready after {duration_text(PROGRESS_MS_MAX)}{why}")
+        if late_task := next(filter(partial(self._is_late, service, since_unix_ms), tasks), None):
+            detail = f": {late_task.status.message}" if late_task.status.message else ""
+            return _failed(f"{late_task.meta.name} is not ready after {duration_text(PROGRESS_MS_MAX)}{detail}")
         if is_job(service.spec):
-            return _of_job(service)
+            return _job_outcome(service)
         if rollout_unfinished(service) and service.spec.update.failure_action:
             return GOING  # its own settings decide what a failure is
         tasks = [task for task in tasks if task.slot not in rollout.failed_slots]
-        if failed := self._failure(service, tasks, tasks_of(service.meta.id)):
-            return _failed(failed)
+        if failure := self._failure(service, tasks, tasks_of(service.meta.id)):
+            return _failed(failure)
         slots = {task.slot for task in tasks if self._has_started(service, task)}
         missing = not is_global(service.spec) and not rollout.generation and len(slots) < service.spec.replicas
         return GOING if rollout_unfinished(service) or missing or slots != {task.slot for task in tasks} else DONE
@@ -183,7 +190,7 @@ class Judge:
 
     @cached_property
     def _migrated_unix_ms(self) -> int:
-        """Returns until when a migration was at work that a deploy has overtaken."""
+        """Returns the last time at which a migration of an overtaken deploy was still running."""
         services = self.store.table(objects.Service).by("app", (self.release.meta.tenant, self.release.app))
         return max(
             (
@@ -210,14 +217,14 @@ class Judge:
 
         A task that runs to its end may take as long as it needs, once it runs.
         """
-        at_work = task.status.state == objects.TASK_STATE_RUNNING and is_job(service.spec)
+        is_running_job = task.status.state == objects.TASK_STATE_RUNNING and is_job(service.spec)
         limit_ms = PROGRESS_MS_MAX + service.spec.container.healthcheck.start_period_ms
         idle_ms = self.now_unix_ms - max(task.meta.updated_unix_ms, since_unix_ms)
-        return not (at_work or ended(task) or serving(task)) and idle_ms > limit_ms
+        return not (is_running_job or ended(task) or serving(task)) and idle_ms > limit_ms
 
     def _failure(self, service: objects.Service, tasks: Sequence[objects.Task], history: Sequence[objects.Task]) -> str:
-        over = [task for task in history if ended(task) and task.generation == service.generation]
-        unhealthy = {task.slot for task in over if task.status.health == objects.HEALTH_UNHEALTHY}
+        ended_tasks = [task for task in history if ended(task) and task.generation == service.generation]
+        unhealthy = {task.slot for task in ended_tasks if task.status.health == objects.HEALTH_UNHEALTHY}
         for task in tasks:
             if serving(task) or done_well(task) or kept(task):
                 continue
@@ -226,13 +233,15 @@ class Judge:
             given_up = ended(task) and next_restart(task, 0) is None
             is_earlier = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # it gets one more try
             if given_up or (not is_earlier and task.attempt >= tries_max(service.spec, task.slot in unhealthy)):
-                last = max((other for other in over if other.slot == task.slot), key=age_key, default=task)
+                last = max((other for other in ended_tasks if other.slot == task.slot), key=age_key, default=task)
                 return f"{task.meta.name}: {end_reason(last)}"
         return ""
 
     def _awaits_end(self, service: objects.Service, task: objects.Task) -> bool:
-        """Returns whether the task is taken for a step of the release, such as a smoke test, that has yet to end.
-        Only its earlier versions tell it from a worker; without any, it gets some time."""
+        """Returns whether the task counts as an unfinished step of the release, such as a smoke test.
+
+        Only its earlier versions distinguish it from a long-running worker. Without any, it gets some time.
+        """
         if not may_be_step(task) or task.meta.created_unix_ms < self.release.meta.created_unix_ms:
             return False
         tasks = self.store.table(objects.Task).by("service", service.meta.id)
@@ -257,7 +266,7 @@ class Judge:
         return self.now_unix_ms - task.meta.updated_unix_ms >= needed_ms
 
 
-def _of_job(service: objects.Service) -> Outcome:
+def _job_outcome(service: objects.Service) -> Outcome:
     runs = [run for run in service.runs if run.generation == service.generation]
     if any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in runs):
         return DONE

@@ -1,4 +1,4 @@
-"""Records how the current releases end, and takes back those that fail and ask for it. Pure."""
+"""Records the outcomes of current releases, and rolls back failed ones that ask for it. Pure."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from raft.store import Store
 
-NOTE_INTERVAL_MS = 240_000
-GAP_MS_MAX = 300_000  # between two notes
+NOTE_INTERVAL_MS = 240_000  # between updates of a running release's `polled_unix_ms`
+GAP_MS_MAX = 300_000  # a longer gap between two updates means that no leader was watching
 
 
 def is_undecided(release: Release) -> bool:
@@ -26,13 +26,13 @@ def is_undecided(release: Release) -> bool:
 
 
 def undecided_releases(store: Store) -> list[tuple[objects.App, Release]]:
-    """Returns those that are the current release of their app."""
+    """Returns the undecided releases that are the current release of their app, each with that app."""
     apps = store.table(objects.App)
-    found = (
+    pairs = (
         (apps.unique("name", (release.meta.tenant, release.app)), release)
         for release in store.table(Release).where(is_undecided)
     )
-    return [(app, release) for app, release in found if app is not None and app.release == release.number]
+    return [(app, release) for app, release in pairs if app is not None and app.release == release.number]
 
 
 def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: Admit) -> None:
@@ -50,7 +50,9 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: A
         cause = Cause("roll-back-app", release.meta.tenant, release.app, release.actor, release.author, details)
         try:
             admit(
-                draft, cause, partial(plan_failure, app=app, message=outcome.message, asked=Rollback(), cipher=cipher)
+                draft,
+                cause,
+                partial(plan_failure, app=app, message=outcome.message, rollback=Rollback(), cipher=cipher),
             )
         except Refused as refused:
             outcome = Outcome(outcome.state, f"{outcome.message}; it was not rolled back: {refused.message}")
@@ -60,7 +62,10 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: A
 
 
 def _note_time(draft: Draft, release: Release) -> bool:
-    """Keeps time that no leader has seen pass from failing a release. Returns whether it changed the release."""
+    """Records that a leader is watching the release, and returns whether it changed the release.
+
+    After a gap, the release's deadlines start again, so that time without a leader does not make it fail.
+    """
     passed_ms = draft.now_unix_ms - (release.polled_unix_ms or release.meta.created_unix_ms)
     if passed_ms >= NOTE_INTERVAL_MS:
         draft.edit(release).polled_unix_ms = draft.now_unix_ms
@@ -70,10 +75,11 @@ def _note_time(draft: Draft, release: Release) -> bool:
 
 
 def plan_failure(
-    draft: Draft, app: objects.App, message: str, asked: Rollback, cipher: VariableCipher
+    draft: Draft, app: objects.App, message: str, rollback: Rollback, cipher: VariableCipher
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Marks the current release as failed, and rolls it back. Raises Refused."""
     release = draft.edit(find_release(draft.store, app))
     if release.state != Release.STATE_FAILED:
-        release.state, release.message = Release.STATE_FAILED, message[:MESSAGE_CHARACTERS_MAX]
-    return plan_rollback(draft, app, asked, cipher)
+        release.state = Release.STATE_FAILED
+        release.message = message[:MESSAGE_CHARACTERS_MAX]
+    return plan_rollback(draft, app, rollback, cipher)

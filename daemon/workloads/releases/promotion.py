@@ -29,27 +29,30 @@ class Promotion:
 
 
 def promote(
-    store: Store, asked: control.AppSpec, source: ReleaseName, built: Collection[str], now_unix_ms: int
+    store: Store, app: control.AppSpec, source: ReleaseName, built: Collection[str], now_unix_ms: int
 ) -> Promotion:
-    """Matches services by name. `built`: the images that the app's files say how to build. Raises Refused."""
-    promotion = Promotion(deepcopy(asked), _release(store, asked.tenant, source, now_unix_ms))
+    """Returns the app with the images of the `source` release, matching services by name. Raises Refused.
+
+    `built` has the images that the app's files say how to build.
+    """
+    promotion = Promotion(deepcopy(app), _release(store, app.tenant, source, now_unix_ms))
     release = promotion.release
-    of_release = f"release {promotion.release.number} of {promotion.release.app}"
-    if not set(asked.services).intersection(release.services):
-        raise Refused(f"{of_release} has none of these services", Kind.NOT_POSSIBLE)
-    for name in sorted(asked.services):
+    label = f"release {promotion.release.number} of {promotion.release.app}"
+    if not set(app.services).intersection(release.services):
+        raise Refused(f"{label} has none of these services", Kind.NOT_POSSIBLE)
+    for name in sorted(app.services):
         if (tested := release.services.get(name)) is None:
             continue
-        if (image := asked.services[name].container.image) in built or not _is_stand_in(store, tested, image):
-            _take_images(promotion, name, tested, built, of_release)
+        if (image := app.services[name].container.image) in built or not _is_stand_in(store, tested, image):
+            _take_images(promotion, name, tested, built, label)
         else:
-            theirs = tested.spec.container.image
+            tested_image = tested.spec.container.image
             promotion.warnings.append(
-                f"service {name} keeps the image {image}, since {of_release} has {theirs} instead"
+                f"service {name} keeps the image {image}, since {label} has {tested_image} instead"
             )
-    for name in sorted(asked.services):
-        if (image := asked.services[name].container.image) in built and image not in promotion.digests:
-            raise Refused(f"service {name} is built from sources, and is not in {of_release}", Kind.NOT_POSSIBLE)
+    for name in sorted(app.services):
+        if (image := app.services[name].container.image) in built and image not in promotion.digests:
+            raise Refused(f"service {name} is built from sources, and is not in {label}", Kind.NOT_POSSIBLE)
     return promotion
 
 
@@ -58,8 +61,8 @@ def with_other_files(promotion: Promotion) -> Iterator[str]:
     for name in sorted(set(promotion.app.services).intersection(promotion.release.services)):
         mounts = promotion.release.services[name].spec.container.mounts
         tested = {mount.target: mount.shipped.digest for mount in mounts if mount.shipped.digest}
-        ours = (mount for mount in promotion.app.services[name].container.mounts if mount.shipped.digest)
-        if any(tested.get(mount.target, mount.shipped.digest) != mount.shipped.digest for mount in ours):
+        new_mounts = (mount for mount in promotion.app.services[name].container.mounts if mount.shipped.digest)
+        if any(tested.get(mount.target, mount.shipped.digest) != mount.shipped.digest for mount in new_mounts):
             yield name
 
 
@@ -71,16 +74,16 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
     if source.number:
         return release
     releases = releases_of(store, app)
-    how = ""
+    problem = ""
     if release.state != Release.STATE_DONE and outcome_of(store, app, release, now_unix_ms, settle=False) != DONE:
-        how = "has failed" if release.state == Release.STATE_FAILED else "has not finished"
+        problem = "has failed" if release.state == Release.STATE_FAILED else "has not finished"
     for name, service in sorted(services_of(store, app).items()):
         if release_number_of(releases, service, service.generation) != release.number:
-            how = how or f"is not what its service {name} runs"
-    if how:
+            problem = problem or f"is not what its service {name} runs"
+    if problem:
         raise Refused(
-            f"release {release.number} of {release.app} {how}; see `fairway history {release.app}`, and name a release "
-            f"as {release.app}:NUMBER",
+            f"release {release.number} of {release.app} {problem}; see `fairway history {release.app}`, "
+            f"and name a release as {release.app}:NUMBER",
             Kind.NOT_POSSIBLE,
         )
     return release
@@ -93,19 +96,23 @@ def _is_stand_in(store: Store, tested: ReleasedService, image: str) -> bool:
 
 
 def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built: Collection[str], source: str) -> None:
-    ours = promotion.app.services[name].container
-    theirs = tested.spec.container
-    if ours.image not in built and ours.image != theirs.image and any(map(_holds_data, ours.mounts)):
+    container = promotion.app.services[name].container
+    tested_container = tested.spec.container
+    if (
+        container.image not in built
+        and container.image != tested_container.image
+        and any(map(_holds_data, container.mounts))
+    ):
         raise Refused(  # such as another major version of a database
-            f"service {name} keeps data, and has the image {ours.image} here but {theirs.image} in {source}; "
-            "name the same image in both",
+            f"service {name} keeps data, and has the image {container.image} here "
+            f"but {tested_container.image} in {source}; name the same image in both",
             Kind.NOT_POSSIBLE,
         )
     images: list[tuple[objects.ContainerSpec | objects.InitTask, str, str]] = [
-        (ours, theirs.image, tested.image_digest)
+        (container, tested_container.image, tested.image_digest)
     ]
-    if len(ours.init_tasks) == len(theirs.init_tasks):
-        pairs = zip(ours.init_tasks, theirs.init_tasks, strict=True)
+    if len(container.init_tasks) == len(tested_container.init_tasks):
+        pairs = zip(container.init_tasks, tested_container.init_tasks, strict=True)
         images += [(init, other.image, other.image_digest) for init, other in pairs if init.image and other.image]
     for user, image, digest in images:
         if not digest:

@@ -26,7 +26,7 @@ from raft.cluster_level import feature_level_of
 from raft.settings import RaftSettings
 
 RELEASES_MAX = 10  # of an app, besides the last one that worked
-RELEASES_BYTES_MAX = 1 << 20  # the same
+RELEASES_BYTES_MAX = 1 << 20  # limit on their total size, likewise
 COMMIT_CHARACTERS_MAX = 200  # of its id, and of its subject
 _TRANSACTION_BYTES_MAX = RaftSettings.transaction_bytes_max * 7 // 8  # leaves room for leases and the audit record
 
@@ -34,8 +34,10 @@ _TRANSACTION_BYTES_MAX = RaftSettings.transaction_bytes_max * 7 // 8  # leaves r
 def plan_release(
     draft: Draft, app: objects.App, reply: control.PlanAppReply, release: Release, cipher: VariableCipher
 ) -> None:
-    """Completes and stores `release` for the changes that the draft has and `reply` describes, unless the app stays at
-    its current release. `app` is the draft's own."""
+    """Completes and stores `release` for the changes that the draft has and `reply` describes.
+
+    It stores nothing if the app stays at its current release. `app` is the draft's editable copy.
+    """
     store = draft.store
     if feature_level_of(store) < RELEASES_LEVEL:
         return
@@ -61,9 +63,8 @@ def plan_release(
         reply.warnings.append(f"release {release.number} is too large to be kept, so no rollback can return to it")
     if releases:
         for name in services.keys() - changed:
-            if (earlier := releases[0].services.get(name)) is not None and earlier.generation == services[
-                name
-            ].generation:
+            earlier = releases[0].services.get(name)
+            if earlier is not None and earlier.generation == services[name].generation:
                 release.services[name].completed = earlier.completed
     _delete_oldest(draft, [release, *releases])
 
@@ -89,7 +90,7 @@ def _is_unchanged(
 
 
 def _close(draft: Draft, app: objects.App, release: Release) -> Release:
-    """Judges the release that another one follows, for the last time."""
+    """Judges a release for the last time, because another one follows it."""
     if release.state not in (Release.STATE_GOING, Release.STATE_FAILED):
         note_results(draft.store, app, release := draft.edit(release))  # a service may have completed since
         return release
@@ -134,7 +135,8 @@ def _store(
     release.state = Release.STATE_GOING
     if release.HasField("commit"):
         commit = release.commit
-        commit.id, commit.subject = commit.id[:COMMIT_CHARACTERS_MAX], commit.subject[:COMMIT_CHARACTERS_MAX]
+        commit.id = commit.id[:COMMIT_CHARACTERS_MAX]
+        commit.subject = commit.subject[:COMMIT_CHARACTERS_MAX]
     for name, service in services.items():
         released = release.services[name]
         if not released.HasField("spec"):
@@ -163,7 +165,7 @@ def _networks_of(
     """Returns the networks that the services use. `earlier`: as they were before the draft."""
     used = {name for service in services.values() for name in service.spec.networks}
     stored = {network.meta.id: network for network in draft.store.table(objects.Network).by("app", key_of(app))}
-    own = {
+    app_networks = {
         network.meta.name: objects.NetworkSpec(
             internal=network.internal,
             ipv6_disabled=network.ipv6_disabled,
@@ -175,7 +177,7 @@ def _networks_of(
         for network in filter(None, (stored if earlier else stored | draft.changed(objects.Network)).values())
         if network.meta.name in used
     }
-    return own | {
+    return app_networks | {
         name: objects.NetworkSpec(external=True, shared_name=external_name(network))
         for service in services.values()
         for name, identifier in service.spec.external_networks.items()

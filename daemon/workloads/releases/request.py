@@ -40,20 +40,20 @@ class Deployer:
 
 
 def plan_request(
-    draft: Draft, request: control.DeployAppRequest, by: Deployer
+    draft: Draft, request: control.DeployAppRequest, deployer: Deployer
 ) -> tuple[control.PlanAppReply, objects.App]:
-    """Returns what `plan_deploy` does. Raises Refused."""
+    """Drafts the deploy and its release, and returns the changes and the app, like `plan_deploy`. Raises Refused."""
     store = draft.store
     app = request.app
     pins = Pins(request.image_digests)
     lifetime_ms = lifetime_of(store, app, request.lifetime_ms)
-    release = Release(actor=by.actor, roll_back_on_failure=app.roll_back_on_failure)
+    release = Release(actor=deployer.actor, roll_back_on_failure=app.roll_back_on_failure)
     if request.HasField("commit"):
         release.commit.CopyFrom(request.commit)
         if feature_level_of(store) < LAYER_LEVEL:
             release.commit.ClearField("committed_unix_ms")
     to_build: Sequence[str] = request.images_to_build
-    warnings = list(left_in_default(store, app.tenant, app)) if by.is_admin else []
+    warnings = list(left_in_default(store, app.tenant, app)) if deployer.is_admin else []
     if request.only_services and release.roll_back_on_failure:
         release.roll_back_on_failure = False
         warnings.append("`on_failure: rollback` does not apply to this deploy, since it could change other services")
@@ -79,16 +79,16 @@ def plan_request(
                 release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
     is_copy = bool(lifetime_ms) or request.HasField("from_release")
-    planned = to_build if by.plan_only else None
+    planned = to_build if deployer.plan_only else None
     try:
         reply, stored = plan_deploy(
             draft,
             app,
-            by.files,
+            deployer.files,
             origin,
-            by.checked,
+            deployer.checked,
             planned,
-            cipher=by.cipher,
+            cipher=deployer.cipher,
             pins=pins,
             is_copy=is_copy,
             recreates=request.force_recreate,
@@ -103,14 +103,17 @@ def plan_request(
     reply.warnings.extend(warnings)
     check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
     renew(draft, stored, lifetime_ms)
-    plan_release(draft, stored, reply, release, by.cipher)
+    plan_release(draft, stored, reply, release, deployer.cipher)
     if release.number and not reply.other_project and (earlier := releases_of(store, stored)):
         _compare_commits(earlier[0].commit, release.commit, reply)
     return reply, stored
 
 
 def _compare_commits(before: GitCommit, after: GitCommit, reply: control.PlanAppReply) -> None:
-    """Goes by their dates, since the clone of a pipeline often has only the commit that it deploys."""
+    """Adds both commits to the reply if they differ, and a loss if the new one is older.
+
+    It compares dates, since a CI pipeline's clone often has only the commit that it deploys.
+    """
     if before.id and after.id and before.id != after.id:
         reply.commit_before.CopyFrom(before)
         reply.commit_after.CopyFrom(after)

@@ -12,17 +12,19 @@ from proto.objects_pb2 import Rollout, Service
 
 
 def plan_automatic_revert(draft: Draft, service_id: str, admit: Admit) -> None:
-    """Fails the rollout instead if the rollback is refused."""
+    """Rolls the service back if its rollout asks for it. If that is refused, marks the rollout as failed."""
     service = draft.store.get(Service, service_id) or Service()
     if not is_reverting(service):
         return
     rollout = service.rollout
 
-    def revert(into: Draft) -> None:
+    def revert(target_draft: Draft) -> None:
         revision = find_revision(service)
-        check_origins(into.store, service, revision)
-        revision = keep_rotations(into.store, service, revision, is_abort=True)
-        plan_revert(into.store, into.leases, service, revision, into.now_unix_ms, rollout.message)[1].into(into)
+        check_origins(target_draft.store, service, revision)
+        revision = keep_rotations(target_draft.store, service, revision, is_abort=True)
+        plan_revert(
+            target_draft.store, target_draft.leases, service, revision, target_draft.now_unix_ms, rollout.message
+        )[1].into(target_draft)
 
     try:
         admit(

@@ -62,17 +62,17 @@ class Rollback:
 
 
 def plan_rollback(
-    draft: Draft, stored: objects.App, asked: Rollback, cipher: VariableCipher
+    draft: Draft, stored: objects.App, rollback: Rollback, cipher: VariableCipher
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts the rollback as a new release, and returns its changes and the app. Raises Refused."""
     store = draft.store
     reply = control.PlanAppReply()
     current = find_release(store, stored)
-    target = cipher.opened(require_specs(_target(store, stored, asked.to_release)))
+    target = cipher.opened(require_specs(_target(store, stored, rollback.to_release)))
     running = {name: cipher.opened(service) for name, service in services_of(store, stored).items()}
     app = _app_of(target)
     for name in sorted(app.services):
-        reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name), asked))
+        reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name), rollback))
         _settle_external_networks(store, target, app.services[name])
         _settle_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
@@ -82,22 +82,22 @@ def plan_rollback(
         reply.warnings.append(f"release {target.number} had failed: {target.message}")
     after = draft.edit(stored)
     after.generation += 1
-    release = Release(actor=asked.actor, back_to=first_number(target))
+    release = Release(actor=rollback.actor, back_to=first_number(target))
     if target.HasField("commit"):
         release.commit.CopyFrom(target.commit)
-    skipped = set() if asked.run_jobs else {name for name in app.services if _would_rerun(app, name, target, running)}
+    skipped = (
+        set() if rollback.run_jobs else {name for name in app.services if _would_rerun(app, name, target, running)}
+    )
     for name in sorted(app.services):
         spec = app.services[name]
         released = release.services[name]
         released.spec.CopyFrom(spec)
-        released.spec.replicas, released.completed = (
-            target.services[name].spec.replicas,
-            target.services[name].completed,
-        )
+        released.spec.replicas = target.services[name].spec.replicas
+        released.completed = target.services[name].completed
         if name in skipped and not is_job(spec):
             spec.replicas = 0
     plan_networks(draft, app, reply)
-    _WayBack(draft, app, after, reply, cipher, is_rollback=True, target=target, skipped=skipped).plan()
+    _RollbackChanges(draft, app, after, reply, cipher, is_rollback=True, target=target, skipped=skipped).plan()
     reply.warnings.extend([*_interruption_warnings(draft, running), *anonymous_warnings(draft)])
     reply.services_skipped.extend(sorted(skipped))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
@@ -127,30 +127,30 @@ def _app_of(release: Release) -> control.AppSpec:
 
 
 def _settle_files(
-    store: Store, release: Release, spec: objects.ServiceSpec, running: objects.Service | None, asked: Rollback
+    store: Store, release: Release, spec: objects.ServiceSpec, running: objects.Service | None, rollback: Rollback
 ) -> Iterator[str]:
     """Keeps operators' and generated secrets at their present versions, in place, since an old password no longer
     works. Yields a warning for each secret of the app's own files that goes back."""
-    present = {(file.kind, file.name): file for file in all_files(running.spec)} if running is not None else {}
+    current_mounts = {(file.kind, file.name): file for file in all_files(running.spec)} if running is not None else {}
     for mount in all_files(spec):
         file = store.get(objects.TaskFile, mount.file_id)
-        now = present.get((mount.kind, mount.name))
+        current_mount = current_mounts.get((mount.kind, mount.name))
         if file is not None and file.app == release.app and not file.generated:
             if mount.kind != objects.FILE_KIND_SECRET:
                 continue
-            if asked.newest_secrets:
+            if rollback.newest_secrets:
                 versions = versions_of(store, release.meta.tenant, mount.kind, mount.name)
                 last = [version for version in versions if version.app == release.app][-1]
                 mount.file_id = last.meta.id
                 mount.version = last.version
-            elif now is not None and now.version > mount.version:
+            elif current_mount is not None and current_mount.version > mount.version:
                 yield (
                     f"secret {mount.name} goes back to version {mount.version}; if a database has the newer value "
                     f"already, run: fairway rollback {release.app} --to {release.number} --newest-secrets"
                 )
-        elif now is not None:
-            mount.file_id = now.file_id
-            mount.version = now.version
+        elif current_mount is not None:
+            mount.file_id = current_mount.file_id
+            mount.version = current_mount.version
         elif (newest := newest_of(store, release.meta.tenant, mount.kind, mount.name)) is not None:
             is_same_owner = newest.app in ("", release.app) or (file is not None and file.app == newest.app)
             if is_same_owner:  # else another app has taken the name since
@@ -159,23 +159,25 @@ def _settle_files(
 
 
 def _settle_external_networks(store: Store, release: Release, spec: objects.ServiceSpec) -> None:
-    """Finds by name, in place, those that have been removed and created again."""
+    """Updates, in place, the ids of external networks that were removed and created again under the same name."""
     table = store.table(objects.Network)
     for name in [name for name, identifier in spec.external_networks.items() if identifier not in table]:
-        wanted = release.meta.tenant, release.networks.get(name, objects.NetworkSpec()).shared_name
-        if (
-            len(found := [existing for existing in table if (existing.meta.tenant, external_name(existing)) == wanted])
-            == 1
-        ):
-            spec.external_networks[name] = found[0].meta.id
+        key = release.meta.tenant, release.networks.get(name, objects.NetworkSpec()).shared_name
+        matches = [existing for existing in table if (existing.meta.tenant, external_name(existing)) == key]
+        if len(matches) == 1:
+            spec.external_networks[name] = matches[0].meta.id
 
 
 def _settle_replicas(
-    store: Store, name: str, spec: objects.ServiceSpec, running: objects.Service | None, left: ReleasedService | None
+    store: Store,
+    name: str,
+    spec: objects.ServiceSpec,
+    running: objects.Service | None,
+    released: ReleasedService | None,
 ) -> None:
-    scaled = running is not None and left is not None and running.spec.replicas != left.spec.replicas
-    counted = not (is_job(spec) or is_global(spec) or spec.zones.counts)
-    if running is not None and scaled and counted and running.spec.kind == spec.kind and not running.skipped:
+    scaled = running is not None and released is not None and running.spec.replicas != released.spec.replicas
+    has_plain_count = not (is_job(spec) or is_global(spec) or spec.zones.counts)
+    if running is not None and scaled and has_plain_count and running.spec.kind == spec.kind and not running.skipped:
         spec.replicas = running.spec.replicas
     resolve_replicas(running, spec)
     if spec.zones.slots:
@@ -185,12 +187,12 @@ def _settle_replicas(
 
 def _lost_protections(name: str, spec: objects.ServiceSpec, running: objects.Service | None) -> Iterator[str]:
     if running is not None:
-        for now in running.spec.http.routes:
-            for earlier in spec.http.routes:
-                same_requests = (earlier.hosts, earlier.path) == (now.hosts, now.path)
-                if same_requests and protections_of(now) - protections_of(earlier):
-                    where = ", ".join(now.hosts) + now.path or "all names"
-                    yield f"the route of {name} for {where} loses the TLS, login or address limit that it has now"
+        for current in running.spec.http.routes:
+            for old_route in spec.http.routes:
+                same_requests = (old_route.hosts, old_route.path) == (current.hosts, current.path)
+                if same_requests and protections_of(current) - protections_of(old_route):
+                    location = ", ".join(current.hosts) + current.path or "all names"
+                    yield f"the route of {name} for {location} loses the TLS, login or address limit that it has now"
 
 
 def _interruption_warnings(draft: Draft, running: Mapping[str, objects.Service]) -> Iterator[str]:
@@ -203,7 +205,7 @@ def _interruption_warnings(draft: Draft, running: Mapping[str, objects.Service])
 
 
 def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping[str, objects.Service]) -> None:
-    """Raises Refused if something that the release needs is gone, or is no longer allowed."""
+    """Checks that all that the release needs still exists and is still allowed. Raises Refused."""
     if any(volume.removing for volume in store.table(objects.Volume).by("app", (app.tenant, app.name))):
         raise Refused(f"volumes of {app.name} are being removed; try again when they are gone", Kind.NOT_POSSIBLE)
     scopes = app_scopes(store, app.tenant, app.name)
@@ -237,18 +239,20 @@ def _would_rerun(app: control.AppSpec, name: str, target: Release, running: Mapp
     """Returns whether the service runs once for each version, as a migration does, and would now run again."""
     spec = app.services[name]
     released = target.services[name]
-    now = running.get(name)
+    current = running.get(name)
     if is_job(spec):
         runs_once = not spec.HasField("schedule")
     else:
         runs_once = not is_global(spec) and (released.completed or is_awaited(name, app.services.values()))
-    if not runs_once or now is None or now.skipped or now.image_digest != released.image_digest:
+    if not runs_once or current is None or current.skipped or current.image_digest != released.image_digest:
         return runs_once
-    return bool(spec_changes(now.spec, with_restart(now.spec, spec))[0]) or now.spec.replicas != spec.replicas
+    return (
+        bool(spec_changes(current.spec, with_restart(current.spec, spec))[0]) or current.spec.replicas != spec.replicas
+    )
 
 
 @dataclass(kw_only=True)
-class _WayBack(ServiceChanges):
+class _RollbackChanges(ServiceChanges):
     target: Release
     skipped: set[str] = field(default_factory=set)
 

@@ -46,8 +46,8 @@ def plan_steer(
             earlier = {service.meta.name: revision.spec}
             app = control.AppSpec(name=service.app, tenant=service.meta.tenant, services=earlier)
             check_earlier_versions(draft.store, app, {service.meta.name: service})
-        why = "aborted" if request.action == Request.ABORT else ""
-        after, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, why)
+        reason = "aborted" if request.action == Request.ABORT else ""
+        after, changes = plan_revert(draft.store, LeasePool(draft.store), service, revision, draft.now_unix_ms, reason)
         changes.into(draft)
         return (after, f"{name} goes back to revision {revision.generation}")
     after = draft.edit(service)
@@ -71,10 +71,10 @@ def promotion_warnings(store: Store, service: objects.Service, request: control.
 def keep_rotations(
     store: Store, service: objects.Service, revision: objects.Revision, *, is_abort: bool
 ) -> objects.Revision:
-    """Returns the revision with today's secrets. If it differs in nothing else, an abort undoes the rotation itself,
-    and any other rollback raises Refused."""
-    settled, rotated = with_present_secrets(store, service, revision)
-    if rotated and same_tasks(settled, service):
+    """Returns the revision with the current secrets. If it differs in nothing else, an abort undoes the rotation
+    itself, and any other rollback raises Refused."""
+    with_secrets, rotated = with_present_secrets(store, service, revision)
+    if rotated and same_tasks(with_secrets, service):
         if is_abort:
             return revision
         raise Refused(
@@ -82,16 +82,16 @@ def keep_rotations(
             f"`fairway secret rotate {rotated} FILE`, or choose another revision with --to",
             Kind.NOT_POSSIBLE,
         )
-    return settled
+    return with_secrets
 
 
 def check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
     """Checks a revision's images against the tenant's current registry limits. Images that run now are exempt."""
-    new = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))
-    for digest in sorted(new):
+    new_digests = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))
+    for digest in sorted(new_digests):
         if (image := image_of_digest(store, scopes_for(store, service), digest)) is not None:
-            what = f"image {image.meta.name} of revision {revision.generation}"
-            check_origin(store, service.meta.tenant, what, origin_of(image))
+            description = f"image {image.meta.name} of revision {revision.generation}"
+            check_origin(store, service.meta.tenant, description, origin_of(image))
 
 
 def _under_way(service: objects.Service) -> bool:

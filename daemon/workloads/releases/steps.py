@@ -1,5 +1,8 @@
-"""Takes the steps of a release that follow the start of its services: it switches routes, ports and jobs, and then
-removes what the release does not have. Pure."""
+"""Takes the steps of a release that follow the start of its services. Pure.
+
+First comes the *switch*, in which routes, ports and jobs pass to the new services. Then the *retiring* services, which
+the release does not have, are removed.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from proto.objects_pb2 import App, Node, PortSpec, Service, Task
 from proto.releases_pb2 import Release
 
 SWITCH_MS = 2_000  # for the hosts to follow a switch, before the tasks behind the old routes and ports stop
-NO_ROOM_MS = 2_000  # for which a new task is pending before retiring services may make room
+NO_ROOM_MS = 2_000  # how long a new task must be pending before retiring services may make room
 
 
 def plan_steps(draft: Draft, app_id: str) -> None:
@@ -109,13 +112,15 @@ def _is_due(draft: Draft, service: Service, release: Release) -> bool:
 
 
 def _blocking_services(draft: Draft, retiring: Sequence[Service], unstarted: Sequence[Service]) -> list[Service]:
-    """Returns the retiring services without whose end a new one cannot start."""
-    free = [service for service in unstarted if service.image_digest and not service.stopped]
-    free = [service for service in free if not waits_for(service, partial(sibling, draft, service), draft.tasks_of)]
-    names = {name for service in free for name in service.transition.predecessors}
+    """Returns the retiring services that must end before a new one can start."""
+    startable = [service for service in unstarted if service.image_digest and not service.stopped]
+    startable = [
+        service for service in startable if not waits_for(service, partial(sibling, draft, service), draft.tasks_of)
+    ]
+    names = {name for service in startable for name in service.transition.predecessors}
     if predecessors := [service for service in retiring if service.meta.name in names]:
         return predecessors
-    tasks = (task for service in free for task in draft.tasks_of(service.meta.id) if pending(task))
+    tasks = (task for service in startable for task in draft.tasks_of(service.meta.id) if pending(task))
     stuck = [task for task in tasks if not task.attempt and draft.now_unix_ms - task.meta.updated_unix_ms >= NO_ROOM_MS]
     if stuck and _placed_count(draft, stuck, retiring) > (placed_count := _placed_count(draft, stuck, [])):
         enough = ([service] for service in retiring if _placed_count(draft, stuck, [service]) > placed_count)

@@ -1,4 +1,4 @@
-"""Runs the leader's loops that empty the trash, and that copy its entries into volumes."""
+"""Runs the leader's loops that empty the trash, and that copy its entries into volumes (*refills*)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ CHUNKS_AHEAD_MAX = 2
 
 
 def trash_loop(writer: Writer) -> Loop:
-    """Times expiry by the monotonic clock, as for previews, so that a wrong date deletes nothing."""
+    """Returns the loop that empties the trash. Expiry runs by the monotonic clock, so a wrong date deletes nothing."""
     boundary = RoundFaultBoundary("trash")
     ends_s: dict[Expiry, float] = {}
 
@@ -62,10 +62,10 @@ def trash_loop(writer: Writer) -> Loop:
 
 def refill_loop(voter: VoterContext) -> Loop:
     def wakes(batch: ChangeBatch) -> bool:
-        sides = (
+        versions = (
             volume for change in batch.changes if change.table == "volumes" for volume in (change.before, change.after)
         )
-        return any(isinstance(side, Volume) and is_refilling(side) for side in sides)
+        return any(isinstance(version, Volume) and is_refilling(version) for version in versions)
 
     async def work() -> float:
         await for_each(voter.store, Volume, partial(_refill, voter), wakes=wakes, chosen=is_refilling)
@@ -113,15 +113,18 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
         target.swap_id = entry.id
         await _swap(voter, volume, first)
         return
-    put, get = trio.open_memory_channel[ImportVolumeRequest | None](CHUNKS_AHEAD_MAX)
+    send_channel, receive_channel = trio.open_memory_channel[ImportVolumeRequest | None](CHUNKS_AHEAD_MAX)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_export, voter, entry, put.send)
-        await voter.forward_to(volume.node_id, "ImportVolume", with_first(first, get.receive))
+        nursery.start_soon(_export, voter, entry, send_channel.send)
+        await voter.forward_to(volume.node_id, "ImportVolume", with_first(first, receive_channel.receive))
         nursery.cancel_scope.cancel()
 
 
 async def _swap(voter: VoterContext, volume: Volume, request: ImportVolumeRequest) -> None:
-    """Asks until the host answers. A swap uses its entry up, so one that only seems to fail would lose the secrets."""
+    """Asks the host to swap an entry in, and retries until it answers.
+
+    A swap uses its entry up, so one that only seems to fail would lose the secrets.
+    """
 
     async def no_more() -> None:
         return None
@@ -142,13 +145,13 @@ async def _swap(voter: VoterContext, volume: Volume, request: ImportVolumeReques
 async def _export(
     voter: VoterContext, entry: Entry, send: Callable[[ImportVolumeRequest | None], Awaitable[None]]
 ) -> None:
-    asked = ExportVolumeRequest(volume=entry.volume.meta.id)
+    request = ExportVolumeRequest(volume=entry.volume.meta.id)
     if entry.snapshot is not None:
-        asked.snapshot = entry.snapshot.id
+        request.snapshot = entry.snapshot.id
     elif not entry.is_whole:
-        asked.trash_id = entry.id
+        request.trash_id = entry.id
     await voter.forward_to(
-        entry.volume.node_id, "ExportVolume", asked, lambda reply: send(ImportVolumeRequest(data=reply.data))
+        entry.volume.node_id, "ExportVolume", request, lambda reply: send(ImportVolumeRequest(data=reply.data))
     )
     await send(ImportVolumeRequest(end=True))
     await send(None)

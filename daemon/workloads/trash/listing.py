@@ -21,11 +21,11 @@ from spec.volumes.trash import NEVER_UNIX_MS, Entry, matches_id, removal_id, who
 
 def visible_entries(store: Store, is_admin: bool) -> list[Entry]:
     """Returns each entry once, the newest first. `is_admin`: the caller is an admin of the cluster."""
-    found: dict[str, Entry] = {}
+    entries_by_id: dict[str, Entry] = {}
     for entry in [*all_entries(caller_view(store)), *(_unused_entries(store) if is_admin else ())]:
         if not entry.is_being_deleted and (is_admin or not entry.volume.trash.foreign):
-            found.setdefault(entry.id, entry)
-    return [*found.values()]
+            entries_by_id.setdefault(entry.id, entry)
+    return [*entries_by_id.values()]
 
 
 def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry]:
@@ -33,15 +33,15 @@ def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry
     if not ids:
         raise Refused("name an entry of `fairway trash ls`")
     entries = visible_entries(store, is_admin)
-    found: dict[str, Entry] = {}
+    selected: dict[str, Entry] = {}
     for text in ids:
-        named = {entry.id: entry for entry in entries if matches_id(entry.id, text)}
-        if not named:
-            of_name = [entry for entry in entries if text in (entry.origin, entry.volume.app)]
-            hint = f"; the newest entry of that name is {of_name[0].id}" if of_name else ""
+        matches = {entry.id: entry for entry in entries if matches_id(entry.id, text)}
+        if not matches:
+            same_name = [entry for entry in entries if text in (entry.origin, entry.volume.app)]
+            hint = f"; the newest entry of that name is {same_name[0].id}" if same_name else ""
             raise Refused(f"the trash has no entry {text[:100]!r}{hint}; see `fairway trash ls`", Kind.NOT_FOUND)
-        found |= named
-    return [*found.values()]
+        selected |= matches
+    return [*selected.values()]
 
 
 def secrets_of(store: Store, entry: Entry) -> list[TaskFile]:
@@ -71,7 +71,7 @@ def describe(store: Store, entry: Entry) -> TrashEntry:
 
 
 def store_unused(draft: Draft, entries: Iterable[Entry]) -> None:
-    """Stores those of the entries that are unused folders so far. Their hosts then rename the folders."""
+    """Stores the entries that are so far only unused folders as volumes. Their hosts then rename the folders."""
     for entry in entries:
         if draft.get(Volume, entry.volume.meta.id) is None:
             draft.require_feature_level(TRASH_LEVEL)
@@ -85,8 +85,8 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
         intended = unused_data.intended_volume(store, data)
         volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
         while (
-            taken := unfiltered(store).get(Volume, volume_id)
-        ) is not None and taken.source.volume_id != find.volume_id:
+            existing := unfiltered(store).get(Volume, volume_id)
+        ) is not None and existing.source.volume_id != find.volume_id:
             volume_id = id_of(volume_id)
         volume = Volume(
             meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(intended or Volume()), format=1),
@@ -104,5 +104,5 @@ def _unused_entries(store: Store) -> Iterator[Entry]:
         )
         volume.settings.CopyFrom(settings_of(volume))
         volume.settings.name = intended.meta.name if intended is not None else data.name or "unknown"
-        if taken is None and would_show(store, volume):
+        if existing is None and would_show(store, volume):
             yield whole_entry(volume)

@@ -1,4 +1,4 @@
-"""Ends entries of the trash: on request, when they expire, and when a quota, a pool or a bound needs the room. Pure."""
+"""Deletes trash entries: on request, when they expire, and when a quota, a pool or a limit needs the room. Pure."""
 
 from __future__ import annotations
 
@@ -24,26 +24,26 @@ from spec.volumes.trash import DAY_MS, Entry, eviction_order, in_trash, inner_en
 TENANT_ENTRIES_MAX = 1_000
 VOLUME_ENTRIES_MAX = 32  # within one volume
 ENDED_TASKS_MAX = 10  # entries of one mount point from an app's ended tasks
-UNCONFIRMED_MS = 30 * DAY_MS  # longer, for an entry whose host has been away or has not found the data
+UNCONFIRMED_MS = 30 * DAY_MS  # extra time for an entry whose host has been away or has not found the data
 
 K = TypeVar("K")
-Expiry = tuple[str, int]  # the id of an entry, and its time
+Expiry = tuple[str, int]  # the id of an entry, and when it expires
 
 
 def plan_remove_entries(draft: Draft, ids: Sequence[str], is_admin: bool) -> list[str]:
     """Deletes entries for good, and returns their ids. Raises Refused."""
     entries = find_entries(draft.store, ids, is_admin)
     store_unused(draft, entries)
-    named = {entry.id for entry in entries}
+    removed_ids = {entry.id for entry in entries}
     for entry in entries:
         if is_being_read(draft.store, entry):
             raise Refused(f"entry {entry.id} is being restored", Kind.NOT_POSSIBLE)
         if entry.is_whole:
-            within = (part for part in inner_entries(entry.volume) if not part.is_being_deleted)
-            named |= {entry.id for entry in within if len(entries_with_id(draft.store, entry.id)) == 1}
+            nested = (inner for inner in inner_entries(entry.volume) if not inner.is_being_deleted)
+            removed_ids |= {entry.id for entry in nested if len(entries_with_id(draft.store, entry.id)) == 1}
         for same_entry in [entry, *entries_with_id(draft.store, entry.id)]:
             end_entry(draft, same_entry, Trashed.END_DELETED)
-    return sorted(named)
+    return sorted(removed_ids)
 
 
 def expiry_of(entry: Entry) -> Expiry:
@@ -128,14 +128,14 @@ def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
 
 def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """Yields what does not fit into the part of a quota that the tenant leaves free."""
-    owned = TenantObjects(store, "")
+    tenant_objects = TenantObjects(store, "")
     for tenant, group in _group_evictable((entry for entry in entries if entry.is_whole), tenant_of).items():
         quota = quota_of(store, tenant)
         isolated = isolated_tenant(store, tenant)
         if quota.HasField("disk_bytes"):
             counted = [entry for entry in group if isolated or entry.volume.storage.size_bytes]
             yield from _excess_entries(
-                counted, quota.disk_bytes - sized_bytes(owned.of(tenant)) - written_bytes(isolated)
+                counted, quota.disk_bytes - sized_bytes(tenant_objects.of(tenant)) - written_bytes(isolated)
             )
         if isolated and quota.HasField("written_bytes"):
             unsized = [entry for entry in group if not entry.volume.storage.size_bytes]

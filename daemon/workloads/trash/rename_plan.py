@@ -23,7 +23,7 @@ from spec.volumes.trash import Entry, in_trash, matches_id, whole_entry
 def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> RestoredVolumes:
     if request.old_name == request.new_name or not (request.old_name and request.new_name):
         raise Refused("the old and the new name must differ")
-    transfers = _of_app(draft, request) if request.app else _of_volume(draft, request)
+    transfers = _app_transfers(draft, request) if request.app else _volume_transfers(draft, request)
     for transfer in [*transfers]:
         source = transfer.source.volume
         target = draft.store.table(Volume).unique("name", transfer.key)
@@ -56,7 +56,7 @@ def _as_entry(draft: Draft, volume: Volume) -> Entry:
     return Entry(volume, new_record(draft, volume, Trashed.CAUSE_REMOVED), is_whole=True)
 
 
-def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
+def _volume_transfers(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     volume = find_volume(draft.store, request.old_name, exact=True)
     for service, _ in users_of(draft, volume):
         message = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
@@ -69,7 +69,7 @@ def _of_volume(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     ]
 
 
-def _of_app(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
+def _app_transfers(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]:
     store = draft.store
     old = request.old_name
     new = request.new_name

@@ -1,7 +1,7 @@
 """Makes an entry of the trash, or a renamed volume, the data of a volume. Pure; raises Refused.
 
 A whole volume that suits its target takes the target's name, and the target goes to the trash: no file is touched.
-Anything else is a refill, which controller.py carries out while the target's tasks wait.
+Anything else is a *refill*: controller.py copies the data into the target while the target's tasks wait.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class Transfer:
 def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: bool, reseal: Reseal) -> RestoredVolumes:
     entries = find_entries(draft.store, request.ids, is_admin)
     if request.into and (len(entries) > 1 or request.into_app):
-        listed = names_text([f"{entry.id} ({entry.origin})" for entry in entries], "entries", 10)
-        raise Refused(f"--into takes one entry and no --into-app; name one of {listed}")
+        choices = names_text([f"{entry.id} ({entry.origin})" for entry in entries], "entries", 10)
+        raise Refused(f"--into takes one entry and no --into-app; name one of {choices}")
     transfers = []
     for entry in entries:
         app, _, name = (request.into or entry.origin).rpartition("/")
@@ -99,23 +99,23 @@ def plan_transfers(
         if count > 1:
             ids = " and ".join(transfer.source.id for transfer in transfers if transfer.key == key)
             raise Refused(f"{ids} are of the same volume; restore one at a time")
-    restoring = _Restoring(draft, transfers)
+    planner = _RestorePlanner(draft, transfers)
     by_app: dict[tuple[str, str], list[tuple[Transfer, Volume]]] = {}
     for transfer in transfers:
-        volume = restoring.plan(transfer)
-        restoring.reply.restored.add(volume_id=volume.meta.id, volume=transfer.full_name, source=transfer.source.id)
+        volume = planner.plan(transfer)
+        planner.reply.restored.add(volume_id=volume.meta.id, volume=transfer.full_name, source=transfer.source.id)
         if not _returns_snapshot(transfer) and not transfer.source.record.path:
             by_app.setdefault(transfer.key[:2], []).append((transfer, volume))
     for pairs in by_app.values():
         volumes = [volume for _, volume in pairs]
         files = (file for transfer, _ in pairs for file in secrets_of(draft.store, transfer.source))
         for file in stage_secrets(draft, files, volumes, choice, reseal):
-            restoring.reply.secrets.append(file.meta.name)
+            planner.reply.secrets.append(file.meta.name)
             if all(map(is_refilling, volumes)):
                 volumes[0].refill.secret_ids.append(hold_secret(draft, file))
             else:
                 release_secret(draft, file)
-    return restoring.reply
+    return planner.reply
 
 
 def plan_refill_end(draft: Draft, volume_id: str, refill: VolumeRefill, error: str) -> None:
@@ -128,12 +128,12 @@ def plan_refill_end(draft: Draft, volume_id: str, refill: VolumeRefill, error: s
         note_failure(volume, f"it was not restored: {error}", draft.now_unix_ms)
         return
     plan_imported(draft, volume_id)
-    _note_choice(draft, volume)
+    _clear_data_alarms(draft, volume)
     for file in filter(None, (draft.store.get(TaskFile, secret_id) for secret_id in refill.secret_ids)):
         release_secret(draft, file)
 
 
-class _Restoring:
+class _RestorePlanner:
     def __init__(self, draft: Draft, transfers: Sequence[Transfer]) -> None:
         self.reply = RestoredVolumes()
         self._draft = draft
@@ -160,7 +160,7 @@ class _Restoring:
         volume.ClearField("failure")
         stop_users(draft, volume, f"volume {volume.meta.name} is restored from the trash")
         if source.snapshot is not None and source.volume.meta.id == volume.meta.id:
-            self._check_up(volume)
+            self._check_host_up(volume)
             begin_roll_back(draft, volume, source.snapshot, self._trash_id(volume))
         else:
             self._refill(source, volume)
@@ -190,7 +190,7 @@ class _Restoring:
         if is_template(self._draft, target) and source.volume.node_id:
             raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
 
-    def _check_up(self, volume: Volume) -> None:
+    def _check_host_up(self, volume: Volume) -> None:
         node = self._nodes.get(volume.node_id, Node())
         if node.state != NODE_STATE_READY:
             host = node.meta.name or "its host"
@@ -207,15 +207,17 @@ class _Restoring:
             return False
         if target.node_id in ("", source.node_id):
             return True
-        is_sound = self._nodes.get(target.node_id, Node()).state == NODE_STATE_READY and not target.HasField("search")
-        if is_sound and driver_of(target.storage) == LOCAL:  # a copy has room, and leaves the tasks where they are
+        is_healthy = self._nodes.get(target.node_id, Node()).state == NODE_STATE_READY and not target.HasField("search")
+        if is_healthy and driver_of(target.storage) == LOCAL:  # a copy has room, and leaves the tasks where they are
             return False
-        self._check_up(source)
+        self._check_host_up(source)
         scratch = draft.scratch()
         group = Group(scratch, target, self._nodes)
-        beside = {transfer.key for transfer in self._transfers if transfer.source.volume.node_id == source.node_id}
+        keys_on_source_host = {
+            transfer.key for transfer in self._transfers if transfer.source.volume.node_id == source.node_id
+        }
         if group.why_pinned(False) or any(
-            (volume.meta.tenant, volume.app, volume.meta.name) not in beside for volume in group.volumes
+            (volume.meta.tenant, volume.app, volume.meta.name) not in keys_on_source_host for volume in group.volumes
         ):
             return False
         return VolumePlacement(scratch, self._nodes).runs_on(group, source.node_id)
@@ -223,21 +225,27 @@ class _Restoring:
     def _swap(self, transfer: Transfer, target: Volume | None) -> Volume:
         draft = self._draft
         source = transfer.source.volume
-        own = settings_of(source)
-        inherited_id = own.backup_status.good.snapshot.id or own.backup_status.inherited_id
-        settings = own if target is None else settings_of(target)
+        source_settings = settings_of(source)
+        inherited_id = source_settings.backup_status.good.snapshot.id or source_settings.backup_status.inherited_id
+        settings = source_settings if target is None else settings_of(target)
         if target is None and not transfer.is_undo:
             settings.ClearField("backup_status")  # backups go by the name
-            settings.shared_name = own.shared_name if transfer.name == own.name and not in_trash(source) else ""
+            settings.shared_name = (
+                source_settings.shared_name if transfer.name == source_settings.name and not in_trash(source) else ""
+            )
             settings.shared_name = settings.shared_name if transfer.app else transfer.name
-        elif transfer.is_undo and own.HasField("backup_status") and source.trash.cause != Trashed.CAUSE_REPLACED:
-            settings.backup_status.CopyFrom(own.backup_status)
+        elif (
+            transfer.is_undo
+            and source_settings.HasField("backup_status")
+            and source.trash.cause != Trashed.CAUSE_REPLACED
+        ):
+            settings.backup_status.CopyFrom(source_settings.backup_status)
         if inherited_id and not transfer.is_undo:
             settings.backup_status.inherited_id = inherited_id
         owner = (target or source).anonymous if (target or source).HasField("anonymous") else None
         volume = draft.edit(source)
         if target is not None:
-            self._give_way(target)
+            self._displace(target)
             volume.seeded = target.seeded
             set_labels(volume.meta, target.meta.labels)
         for name in ("trash", "settings", "kept_until_unix_ms", "anonymous", "source", "failure", "problems"):
@@ -254,10 +262,10 @@ class _Restoring:
                 f"the data of {origin} have left the trash, and are only in {transfer.full_name}"
             )
         self._apply(volume, settings)
-        _note_choice(draft, volume)
+        _clear_data_alarms(draft, volume)
         return volume
 
-    def _give_way(self, target: Volume) -> None:
+    def _displace(self, target: Volume) -> None:
         draft = self._draft
         stop_users(draft, target, f"volume {target.meta.name} gets other data")
         if not (target.node_id or target.copies):
@@ -294,8 +302,8 @@ class _Restoring:
             raise Refused(f"{message}; restore that first, or name another with --into", Kind.NOT_POSSIBLE)
         if not transfer.app:
             return new_volume(draft, transfer.key[0], transfer.name)
-        asked = VolumeTarget(app=transfer.app, volume=transfer.name)
-        volume = volume_to_fill(draft.store, asked, draft.now_unix_ms, draft.new_id, transfer.key[0])[1]
+        target = VolumeTarget(app=transfer.app, volume=transfer.name)
+        volume = volume_to_fill(draft.store, target, draft.now_unix_ms, draft.new_id, transfer.key[0])[1]
         if volume.meta.tenant != transfer.key[0]:
             raise Refused(f"app {transfer.app} is of another tenant; choose one with --tenant")
         return draft.create(volume)
@@ -305,10 +313,10 @@ class _Restoring:
         if not (can_be_kept(volume) or volume.storage.driver == CSI):
             raise Refused(f"volume {full_name(volume)} is not a local, image or CSI volume", Kind.NOT_POSSIBLE)
         check_data_not_missing(volume)
-        self._check_up(source.volume)
+        self._check_host_up(source.volume)
         if not volume.node_id:
             bind(draft, volume, self._nodes[host_for(draft, volume)])
-        self._check_up(volume)
+        self._check_host_up(volume)
         if source.is_whole and not in_trash(source.volume):
             if not can_be_kept(source.volume):
                 raise Refused(f"remove volume {full_name(volume)} first", Kind.NOT_POSSIBLE)
@@ -345,7 +353,7 @@ def _returns_snapshot(transfer: Transfer) -> bool:
     return source.record.cause == Trashed.CAUSE_SNAPSHOT_REMOVED and transfer.is_undo and not in_trash(source.volume)
 
 
-def _note_choice(draft: Draft, volume: Volume) -> None:
+def _clear_data_alarms(draft: Draft, volume: Volume) -> None:
     """Ends the alarms about data that were ahead of the volume or left behind: an operator has chosen its data."""
     if len(unfiltered(draft.store).table(BackupTarget)):
         accept_present(draft, volume)

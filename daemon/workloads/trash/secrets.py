@@ -37,26 +37,28 @@ def stage_secrets(
     staged: dict[str, TaskFile] = {}
     if app:
         for file in files:
-            own_name = file.meta.name.removeprefix(f"{file.app}_")
-            name = file.meta.name if own_name == file.meta.name else f"{app}_{own_name}"
+            short_name = file.meta.name.removeprefix(f"{file.app}_")
+            name = file.meta.name if short_name == file.meta.name else f"{app}_{short_name}"
             present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
             if name in staged or (present is not None and not (present.generated and present.app == app)):
                 continue
-            fresh = reseal(file, name)
-            if present is None or (not same_content(present, fresh) and _replaces(draft, present, targets, choice)):
-                fresh.app = app
-                fresh.generated = True
-                fresh.outlives_app = file.outlives_app
-                fresh.meta.labels.update(file.meta.labels)
-                staged[name] = fresh
+            resealed = reseal(file, name)
+            if present is None or (not same_content(present, resealed) and _replaces(draft, present, targets, choice)):
+                resealed.app = app
+                resealed.generated = True
+                resealed.outlives_app = file.outlives_app
+                resealed.meta.labels.update(file.meta.labels)
+                staged[name] = resealed
     return [*staged.values()]
 
 
 def hold_secret(draft: Draft, file: TaskFile) -> str:
     """Stores a staged secret without giving it to its app yet, and returns its id."""
-    held = deepcopy(file)
-    held.meta.id, held.in_trash, held.fingerprint = draft.new_id(), True, file.fingerprint[:FINGERPRINT_BYTES]
-    return draft.create(held).meta.id
+    stored = deepcopy(file)
+    stored.meta.id = draft.new_id()
+    stored.in_trash = True
+    stored.fingerprint = file.fingerprint[:FINGERPRINT_BYTES]
+    return draft.create(stored).meta.id
 
 
 def release_secret(draft: Draft, file: TaskFile) -> None:

@@ -38,7 +38,8 @@ def plan_upgrade(draft: Draft, cipher: VariableCipher) -> None:
     plan_sealing(draft, cipher, without_quotes=True)
     if not draft.change_count:
         cluster = draft.edit(cluster_of(draft.store))
-        cluster.variables_encrypted, cluster.erase_before_revision = True, draft.store.revision + 1
+        cluster.variables_encrypted = True
+        cluster.erase_before_revision = draft.store.revision + 1
 
 
 def plan_sealing(draft: Draft, cipher: VariableCipher, *, without_quotes: bool = False) -> None:

@@ -22,7 +22,7 @@ from proto.process import clock
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 2.0  # for what other tenants want, while a pull goes on
+POLL_INTERVAL_S = 2.0  # between checks for the images of other tenants, while a pull is running
 
 R = TypeVar("R")
 
@@ -43,31 +43,31 @@ class MissingImageController:
         self._pulls = pulls
         self._queues: dict[Importer, _Queue] = {}
         self._busy: set[Importer] = set()
-        self._ended = trio.Event()
+        self._pull_ended = trio.Event()
 
     async def work(self) -> float:
         """Pulls the images that are due, and returns the seconds until the next poll."""
         self._busy.clear()
         async with trio.open_nursery() as nursery:
             while True:
-                self._ended = trio.Event()
+                self._pull_ended = trio.Event()
                 wait_s = self._start_due(nursery)
                 if not self._busy:
                     return wait_s
                 with trio.move_on_after(POLL_INTERVAL_S):
-                    await self._ended.wait()
+                    await self._pull_ended.wait()
 
     def _start_due(self, nursery: trio.Nursery) -> float:
         store = self._voter.store
         waits_s = []
-        wanted = wanted_images(store)
-        self._queues = {importer: queue for importer, queue in self._queues.items() if importer in wanted}
-        for importer, names in wanted.items():
+        missing = wanted_images(store)
+        self._queues = {importer: queue for importer, queue in self._queues.items() if importer in missing}
+        for importer, names in missing.items():
             if importer in self._busy:
                 continue
             settings = settings_version(store, importer.tenant)
             queue = self._queues.get(importer)
-            if queue is None or queue.settings != settings:  # what was refused may be let in now
+            if queue is None or queue.settings != settings:  # new settings may allow a pull that was refused
                 queue = self._queues[importer] = _Queue(settings)
             queue.tries = {name: before for name, before in queue.tries.items() if name in names}
             name, wait_s = next_due(names, queue.tries, trio.current_time())
@@ -91,7 +91,7 @@ class MissingImageController:
             logger.exception("the pull of image %s for tenant %s has failed", name, importer.tenant)
         attempt.next_s = trio.current_time() + attempt.wait_s
         self._busy.discard(importer)
-        self._ended.set()
+        self._pull_ended.set()
 
 
 @dataclass(frozen=True)

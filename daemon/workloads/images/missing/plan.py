@@ -39,15 +39,15 @@ def wanted_images(store: Store) -> dict[Importer, list[str]]:
                 by_app.setdefault(ImageScope(tenant_of(service), service.app), set()).add(name)
     if not by_app:
         return {}
-    # Who wrote a name is not known, so it is pulled with the least rights of all who could have.
+    # It is not known who deployed a name, so it is pulled with the least rights of all who could have.
     strict = Strictness(store)
     granted = {(grant.tenant, grant.app) for grants in grants_in(store) for grant in grants if deployed_to([grant])}
-    wanted: dict[Importer, set[str]] = {}
+    by_importer: dict[Importer, set[str]] = {}
     for app, names in by_app.items():
         is_granted = any(tenant == app.tenant and name and covers_app(name, app.app) for tenant, name in granted)
         scope = app if is_granted else tenant_scope(store, app.tenant)
-        wanted.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict), set()).update(names)
-    return {importer: sorted(names) for importer, names in wanted.items()}
+        by_importer.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict), set()).update(names)
+    return {importer: sorted(names) for importer, names in by_importer.items()}
 
 
 def _lacks_image(service: objects.Service) -> bool:
@@ -73,10 +73,10 @@ def unknown_images(service: objects.Service) -> Iterator[str]:
             yield init.image
 
 
-def next_due(wanted: list[str], tries: dict[str, PullAttempt], now_s: float) -> tuple[str | None, float]:
+def next_due(names: list[str], tries: dict[str, PullAttempt], now_s: float) -> tuple[str | None, float]:
     """Returns the image to pull now, or None and the seconds to wait."""
     waits = []
-    for name in wanted:
+    for name in names:
         before = tries.get(name)
         if before is None or before.next_s <= now_s:
             return name, 0.0

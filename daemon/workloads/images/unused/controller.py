@@ -25,6 +25,6 @@ async def remove_unused_images(writer: Writer, keep_days: int) -> None:
         waited_s += FULL_POLL_S
     if not len(writer.store.table(objects.Image)):
         return
-    leaving = await writer.commit(lambda draft: plan_image_ages(draft, keep_days))
-    for image in leaving:
+    removed = await writer.commit(lambda draft: plan_image_ages(draft, keep_days))
+    for image in removed:
         logger.info("image %s leaves the cluster: %s", image.name, image.why)

@@ -18,8 +18,9 @@ from proto.formats.shipped_files import is_project_files
 from raft.store import Store
 
 DAY_MS = 86_400_000
-PROJECT_FILES_UNUSED_MS = 3_600_000  # files of a project that no revision uses: a deploy sends them before it begins
-PRESSURE_UNUSED_MS_MIN = 3_600_000  # of what goes because a disk is full: it may be deployed any moment
+# how long project files that no revision uses are kept: a deploy sends them before it begins
+PROJECT_FILES_UNUSED_MS = 3_600_000
+PRESSURE_UNUSED_MS_MIN = 3_600_000  # even on a full disk, a newer image stays: it may be deployed at any moment
 
 
 @dataclass(frozen=True)
@@ -37,55 +38,55 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[RemovedImage]:
     that frees."""
     store = draft.store
     now_unix_ms = draft.now_unix_ms
-    leaving = []
+    removed = []
     images = list(store.table(objects.Image))
-    free = {image.meta.id for image in unused_images(store)}
-    used_last = _used_last(store) if free else {}
-    since: dict[str, int] = {}
+    unused_ids = {image.meta.id for image in unused_images(store)}
+    used_last = _used_last(store) if unused_ids else {}
+    unused_since: dict[str, int] = {}
     for image in images:
-        if image.meta.id in free:
-            known = image.unused_since_unix_ms or now_unix_ms
+        if image.meta.id in unused_ids:
+            recorded_unix_ms = image.unused_since_unix_ms or now_unix_ms
             used_unix_ms = used_last.get((scope_of(image), image.manifest_digest), 0)
-            since[image.meta.id] = max(known, used_unix_ms, image.pulled_unix_ms)
-    going: dict[str, str] = {}
-    pulled = [image for image in images if image.meta.id in since and image.pulled_unix_ms]
+            unused_since[image.meta.id] = max(recorded_unix_ms, used_unix_ms, image.pulled_unix_ms)
+    removal_reasons: dict[str, str] = {}
+    pulled = [image for image in images if image.meta.id in unused_since and image.pulled_unix_ms]
     if keep_days:
         for image in pulled:
-            if now_unix_ms - since[image.meta.id] >= keep_days * DAY_MS:
-                going[image.meta.id] = f"nothing has used it for {keep_days} days"
+            if now_unix_ms - unused_since[image.meta.id] >= keep_days * DAY_MS:
+                removal_reasons[image.meta.id] = f"nothing has used it for {keep_days} days"
     for image in images:
-        unused_ms = now_unix_ms - since.get(image.meta.id, now_unix_ms)
+        unused_ms = now_unix_ms - unused_since.get(image.meta.id, now_unix_ms)
         if is_project_files(image.meta.name) and unused_ms >= PROJECT_FILES_UNUSED_MS:
-            going[image.meta.id] = "no version of a service has these files"
-    full = {node.meta.id: node.meta.name for node in store.table(objects.Node).where(disk_is_full)}
-    if full:
-        old = [
+            removal_reasons[image.meta.id] = "no version of a service has these files"
+    full_hosts = {node.meta.id: node.meta.name for node in store.table(objects.Node).where(disk_is_full)}
+    if full_hosts:
+        candidates = [
             image
             for image in pulled
-            if image.meta.id not in going
-            and now_unix_ms - since[image.meta.id] >= PRESSURE_UNUSED_MS_MIN
-            and full.keys() & set(image.node_ids)
+            if image.meta.id not in removal_reasons
+            and now_unix_ms - unused_since[image.meta.id] >= PRESSURE_UNUSED_MS_MIN
+            and full_hosts.keys() & set(image.node_ids)
         ]
-        for image in sorted(old, key=lambda image: (since[image.meta.id], image.meta.name))[:1]:
-            names = ", ".join(sorted(full[node] for node in full.keys() & set(image.node_ids)))
-            going[image.meta.id] = f"nothing uses it, and the disk of {names} is full"
+        for image in sorted(candidates, key=lambda image: (unused_since[image.meta.id], image.meta.name))[:1]:
+            names = ", ".join(sorted(full_hosts[node] for node in full_hosts.keys() & set(image.node_ids)))
+            removal_reasons[image.meta.id] = f"nothing uses it, and the disk of {names} is full"
     for image in images:
-        if image.meta.id in going:
+        if image.meta.id in removal_reasons:
             draft.delete(image)
-            leaving.append(RemovedImage(image.meta.name, image.size_bytes, going[image.meta.id]))
-        elif image.unused_since_unix_ms != since.get(image.meta.id, 0):
-            noted = draft.edit(image)
-            noted.unused_since_unix_ms = since.get(image.meta.id, 0)
-    return leaving
+            removed.append(RemovedImage(image.meta.name, image.size_bytes, removal_reasons[image.meta.id]))
+        elif image.unused_since_unix_ms != unused_since.get(image.meta.id, 0):
+            edited = draft.edit(image)
+            edited.unused_since_unix_ms = unused_since.get(image.meta.id, 0)
+    return removed
 
 
 def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:
     """Returns when the last stored task of each image ended, by scope and manifest digest."""
-    found: dict[tuple[ImageScope, str], int] = {}
+    last_used: dict[tuple[ImageScope, str], int] = {}
     for task in store.table(objects.Task).where(ended):
         for key in itertools.product(scopes_for(store, task), digests_of(task)):
-            found[key] = max(found.get(key, 0), task.status.finished_unix_ms)
-    return found
+            last_used[key] = max(last_used.get(key, 0), task.status.finished_unix_ms)
+    return last_used
 
 
 def disk_is_full(node: objects.Node) -> bool:
