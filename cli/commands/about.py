@@ -14,22 +14,22 @@ from cli.failure import EXIT_OK, CommandFailed
 
 def version(options: argparse.Namespace) -> int:
     try:
-        found = importlib.metadata.version("fairway")
+        installed_version = importlib.metadata.version("fairway")
     except importlib.metadata.PackageNotFoundError:
-        found = importlib.metadata.version("fairway-client")
+        installed_version = importlib.metadata.version("fairway-client")
     if options.output == "json":
         from cli.printing import output
 
-        output.print_json({"version": found})
+        output.print_json({"version": installed_version})
     else:
-        print(f"fairway {found}")
+        print(f"fairway {installed_version}")
     return EXIT_OK
 
 
 def demo(options: argparse.Namespace) -> int:
     if options.down and options.keep:
         raise CommandFailed("demo", "--down and --keep exclude each other")
-    code = _of_lab("demo", "lab.demo.main").main(options.down, options.keep, options.name)
+    code = _import_lab_module("demo", "lab.demo.main").main(options.down, options.keep, options.name)
     assert isinstance(code, int)
     return code
 
@@ -40,10 +40,10 @@ def lab(options: argparse.Namespace) -> int:
 
 
 def lab_main(arguments: Sequence[str]) -> int:
-    return int(_of_lab("lab", "lab.main").main(list(arguments)) or 0)
+    return int(_import_lab_module("lab", "lab.main").main(list(arguments)) or 0)
 
 
-def _of_lab(operation: str, module: str) -> ModuleType:
+def _import_lab_module(operation: str, module: str) -> ModuleType:
     if importlib.util.find_spec("lab") is None:
         raise CommandFailed(operation, "this is only the client; install the whole fairway package, on Linux")
     return importlib.import_module(module)

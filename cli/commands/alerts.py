@@ -37,16 +37,16 @@ def show(options: argparse.Namespace) -> int:
     """Shows the unresolved alerts that match the target, or else the latest resolved one."""
     target = options.target
     operation = f"show alert {options.target}"
-    known = _list(options, operation, ListAlertsRequest(resolved=True)).alerts
-    found = [alert for alert in known if target in (alert.meta.name, alert.subject, alert.app or None)]
-    found = found or [alert for alert in known if target and alert.meta.id.startswith(target)]
-    if not found:
+    alerts = _list(options, operation, ListAlertsRequest(resolved=True)).alerts
+    matches = [alert for alert in alerts if target in (alert.meta.name, alert.subject, alert.app or None)]
+    matches = matches or [alert for alert in alerts if target and alert.meta.id.startswith(target)]
+    if not matches:
         raise CommandFailed(operation, "there is no such alert; `fairway alert ls --all` lists them")
-    found = [alert for alert in found if alert.state != Alert.STATE_RESOLVED] or found[:1]
+    matches = [alert for alert in matches if alert.state != Alert.STATE_RESOLVED] or matches[:1]
     if options.output == "json":
-        output.print_items(found)
+        output.print_items(matches)
     else:
-        print("\n\n".join(map(_details, found)))
+        print("\n\n".join(map(_details, matches)))
     return EXIT_OK
 
 
@@ -109,8 +109,8 @@ def _list(options: argparse.Namespace, operation: str, request: ListAlertsReques
     return connect(options).read(operation).ListAlerts(request)
 
 
-def _owner(stored: Alert | Silence) -> str:
-    return stored.meta.tenant or "-"
+def _owner(item: Alert | Silence) -> str:
+    return item.meta.tenant or "-"
 
 
 def _state(alert: Alert) -> str:

@@ -24,17 +24,19 @@ _KINDS = {
     "address": Permission.KIND_ADDRESS,
     "export": Permission.KIND_EXPORT,
 }
-_KIND_NAMES = {kind: word for word, kind in _KINDS.items()}
-_WITH_VALUE = ("mount", "device", "capability", "log-receiver", "address")
+_KIND_NAMES = {kind: name for name, kind in _KINDS.items()}
+_KINDS_WITH_VALUE = ("mount", "device", "capability", "log-receiver", "address")
 
 
 def allow_value(options: argparse.Namespace) -> int:
+    """Allows a resource that is named by a value, such as a mount's path or a device."""
     permission = _permission(options.command_words[-1], options.value, options.app)
     permission.read_only = getattr(options, "read_only", False)
     return _allow(options, permission)
 
 
 def allow_target(options: argparse.Namespace) -> int:
+    """Grants an app or service a permission that takes no value, such as `privileged`."""
     return _allow(options, _permission(options.command_words[-1], "", options.target))
 
 
@@ -67,9 +69,9 @@ def remove(options: argparse.Namespace) -> int:
         value = ""
         if kind not in LIMITED:
             raise CommandFailed("allow rm", f"write: fairway allow rm limit {' or '.join(LIMITED)}", EXIT_USAGE)
-    elif kind in _WITH_VALUE and not value:
+    elif kind in _KINDS_WITH_VALUE and not value:
         raise CommandFailed("allow rm", f"say which {kind}: `fairway allow ls` lists them", EXIT_USAGE)
-    with_value = kind in _WITH_VALUE and not is_limit
+    with_value = kind in _KINDS_WITH_VALUE and not is_limit
     permission = _permission(kind, value if with_value else "", options.app if with_value else value or options.app)
     permission.limit = is_limit
     request = permissions_pb2.DisallowRequest(permission=permission, node=options.node)
@@ -78,7 +80,7 @@ def remove(options: argparse.Namespace) -> int:
         output.print_items(reply.removed)
     else:
         for view in reply.removed:
-            print(f"No longer allowed: {_sentence(view.permission, view.node)}")
+            print(f"No longer allowed: {_describe_permission(view.permission, view.node)}")
     return EXIT_OK
 
 
@@ -92,22 +94,22 @@ def _allow(options: argparse.Namespace, permission: Permission) -> int:
     return output.print_result(
         options,
         reply.permission,
-        f"{'Limited' if permission.limit else 'Allowed'}: {_sentence(reply.permission, options.node)}",
+        f"{'Limited' if permission.limit else 'Allowed'}: {_describe_permission(reply.permission, options.node)}",
     )
 
 
-def _permission(word: str, value: str, target: str) -> Permission:
+def _permission(kind_name: str, value: str, target: str) -> Permission:
     app, _, service = target.partition("/")
-    return Permission(kind=_KINDS[word], value=value, app=app, service=service)
+    return Permission(kind=_KINDS[kind_name], value=value, app=app, service=service)
 
 
-def _sentence(permission: Permission, node: str) -> str:
-    what = " ".join(filter(None, [_KIND_NAMES.get(permission.kind, "?"), permission.value]))
+def _describe_permission(permission: Permission, node: str) -> str:
+    resource = " ".join(filter(None, [_KIND_NAMES.get(permission.kind, "?"), permission.value]))
     access = ", read-only," if permission.read_only else ""
-    return f"{what}{access} for {_target(permission)} on {node or 'every host'}"
+    return f"{resource}{access} for {_format_target(permission)} on {node or 'every host'}"
 
 
-def _target(permission: Permission) -> str:
+def _format_target(permission: Permission) -> str:
     apps = "/".join(filter(None, [permission.app, permission.service])) or "all apps"
     if not permission.tenant or (permission.tenant == "default" and permission.app and not permission.delegated):
         return apps
@@ -116,10 +118,10 @@ def _target(permission: Permission) -> str:
 
 def _row(view: PermissionView) -> list[str]:
     permission = view.permission
-    word = _KIND_NAMES.get(permission.kind, "?")
+    kind_name = _KIND_NAMES.get(permission.kind, "?")
     value = f"{permission.value} (read-only)" if permission.read_only else permission.value
     if permission.limit:
         value = "only those that are named"
-    by = "its fairwayd.toml" if view.configured else permission.actor
+    source = "its fairwayd.toml" if view.configured else permission.actor
     since = f", {humanize.timestamp(permission.since_unix_ms)}" if permission.since_unix_ms else ""
-    return [word, value or "-", _target(permission), view.node or "every host", f"{by}{since}"]
+    return [kind_name, value or "-", _format_target(permission), view.node or "every host", f"{source}{since}"]

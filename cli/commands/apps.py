@@ -25,7 +25,8 @@ from proto.rules.metadata import ALL_TENANTS
 from proto.rules.primary import has_primary_probe, role_of
 from proto.rules.runs import run_number
 
-_SHOWN = ("below-replicas", "planner-failing")  # spec/alerts.py has these names, but is slow to load
+# The names are repeated from spec/alerts.py, which is slow to import.
+_PROBLEMS_VISIBLE_IN_LISTING = ("below-replicas", "planner-failing")
 
 
 class Listing(NamedTuple):
@@ -37,7 +38,7 @@ class Listing(NamedTuple):
 def ls(options: argparse.Namespace) -> int:
     cluster = connect(options)
     apps = list_apps(cluster)
-    known = problems_if_known(cluster) if apps and not options.quiet else None
+    problem_report = problems_if_known(cluster) if apps and not options.quiet else None
     now = time.time_ns() // 1_000_000
     code = output.print_list(
         options,
@@ -51,10 +52,10 @@ def ls(options: argparse.Namespace) -> int:
             _jobs_text(view),
             str(view.app.generation),
             humanize.age(view.app.meta.updated_unix_ms, now),
-            app_state(view, known) + _release_note(view),
+            app_state(view, problem_report) + _release_note(view),
         ),
         lambda view: view.app.meta.tenant,
-        lambda view: {"state": app_state(view, known)},
+        lambda view: {"state": app_state(view, problem_report)},
     )
     _mention_other_tenants(options, cluster, apps)
     return code
@@ -72,11 +73,11 @@ def _release_note(view: control_pb2.AppView) -> str:
 def _mention_other_tenants(options: argparse.Namespace, cluster: Cluster, apps: Sequence[control_pb2.AppView]) -> None:
     if not cluster.tenant and not options.quiet and options.output != "json":
         cluster.tenant = ALL_TENANTS
-        shown = {view.app.meta.id for view in apps}
-        if hidden := sum(view.app.meta.id not in shown for view in list_apps(cluster)):
+        listed_ids = {view.app.meta.id for view in apps}
+        if hidden_count := sum(view.app.meta.id not in listed_ids for view in list_apps(cluster)):
             sys.stdout.flush()
             command = f"fairway {options.command_words[0]} --all-tenants"
-            print(f"{humanize.plural(hidden, 'more app')} in other tenants; see: {command}", file=sys.stderr)
+            print(f"{humanize.plural(hidden_count, 'more app')} in other tenants; see: {command}", file=sys.stderr)
 
 
 def ps(options: argparse.Namespace) -> int:
@@ -95,14 +96,16 @@ def ps(options: argparse.Namespace) -> int:
 
 def _mention_problems(cluster: Cluster, listing: Listing) -> None:
     """Warns about the listed services' problems and their causes, omitting problems that the listing already shows."""
-    listed = {task.service_id for task in listing.tasks}
-    if listed and (known := problems_if_known(cluster)) is not None:
+    service_ids = {task.service_id for task in listing.tasks}
+    if service_ids and (problem_report := problems_if_known(cluster)) is not None:
         sys.stdout.flush()
         for line in summaries(
-            problem for problem in known.problems if problem.subject_id in listed and problem.name not in _SHOWN
+            problem
+            for problem in problem_report.problems
+            if problem.subject_id in service_ids and problem.name not in _PROBLEMS_VISIBLE_IN_LISTING
         ):
             output.warn(line)
-        warn_of_causes(known.problems, listed)
+        warn_of_causes(problem_report.problems, service_ids)
 
 
 def _show_other_regions(options: argparse.Namespace, cluster: Cluster) -> None:
@@ -140,7 +143,7 @@ def find_tasks(options: argparse.Namespace, cluster: Cluster) -> Listing:
             tasks.update((task.meta.id, task) for task in reply.tasks)
             nodes.update((node.meta.id, node) for node in reply.nodes)
             faults.update((fault.meta.id, fault) for fault in reply.faults)
-    return Listing(sorted(tasks.values(), key=_order), [*nodes.values()], [*faults.values()])
+    return Listing(sorted(tasks.values(), key=_sort_key), [*nodes.values()], [*faults.values()])
 
 
 def show_tasks(options: argparse.Namespace, listing: Listing) -> None:
@@ -171,7 +174,7 @@ def _requests(options: argparse.Namespace, cluster: Cluster) -> Iterator[control
         yield control_pb2.ListTasksRequest(node=options.node, all=options.all, app=app, service=service)
 
 
-def _order(task: objects_pb2.Task) -> tuple[str, str, str, int, bool, int]:
+def _sort_key(task: objects_pb2.Task) -> tuple[str, str, str, int, bool, int]:
     return task.meta.tenant, task.app, task.service, task.slot, ended(task), -task.meta.created_unix_ms
 
 
@@ -192,7 +195,7 @@ def print_tasks(
             f"{task.app}/{task.meta.name}",
             names.get(task.node_id, task.node_id) or "-",
             format_state(task),
-            _ready_word(task),
+            _format_ready(task),
             humanize.age(task.status.started_unix_ms or task.meta.created_unix_ms, now),
             task.status.message or task.desired_message,
         ]
@@ -204,13 +207,13 @@ def print_tasks(
 
 
 def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> None:
-    services = [list(service_tasks) for _, service_tasks in groupby(tasks, key=lambda task: _order(task)[:3])]
+    services = [list(service_tasks) for _, service_tasks in groupby(tasks, key=lambda task: _sort_key(task)[:3])]
     states = format_counts(map(format_state, tasks)) or "none"
     print(f"{humanize.plural(len(tasks), 'task')} of {humanize.plural(len(services), 'service')}: {states}")
     rows = []
     for service_tasks in services:
-        wanted = (task for task in service_tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
-        if unready := [task for task in wanted if _ready_word(task) == "no"]:
+        desired_tasks = (task for task in service_tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
+        if unready := [task for task in desired_tasks if _format_ready(task) == "no"]:
             first = unready[0]
             row = [
                 f"{first.app}/{first.service}",
@@ -222,23 +225,23 @@ def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> Non
     if rows:
         print()
         output.print_table(["TENANT"] * tenants + ["SERVICE", "TASKS", "NOT READY", "MESSAGE"], rows[:SUMMARY_ROWS_MAX])
-    more = f"{len(rows) - SUMMARY_ROWS_MAX} more services have tasks that are not ready. " * (
+    overflow_note = f"{len(rows) - SUMMARY_ROWS_MAX} more services have tasks that are not ready. " * (
         len(rows) > SUMMARY_ROWS_MAX
     )
-    print(f"\n{more}To list tasks, name a service or add -o wide.")
+    print(f"\n{overflow_note}To list tasks, name a service or add -o wide.")
 
 
 def _run_text(task: objects_pb2.Task) -> str:
     return "-" if restarts_always(task) else str(run_number(task))
 
 
-def _ready_word(task: objects_pb2.Task) -> str:
+def _format_ready(task: objects_pb2.Task) -> str:
     """Returns the READY column: "yes", "no", or "done" for a task that was meant to finish and succeeded."""
     if task.status.ready:
         return "yes"
     succeeded = task.status.state == objects_pb2.TASK_STATE_EXITED and task.status.exit_code == 0
-    kept = task.desired == objects_pb2.DESIRED_STATE_RUNNING and not restarts_always(task)
-    return "done" if succeeded and kept else "no"
+    runs_to_completion = task.desired == objects_pb2.DESIRED_STATE_RUNNING and not restarts_always(task)
+    return "done" if succeeded and runs_to_completion else "no"
 
 
 def format_state(task: objects_pb2.Task) -> str:
@@ -259,33 +262,35 @@ def format_state(task: objects_pb2.Task) -> str:
 
 
 def scale(options: argparse.Namespace) -> int:
-    wanted = [_parse_scale_request(text, number, options) for number, text in enumerate(options.counts)]
+    requests = [_parse_scale_request(text, number, options) for number, text in enumerate(options.counts)]
     cluster = connect(options)
-    scaled = []
-    for request in wanted:
+    services = []
+    for request in requests:
         request.service = resolve(cluster, "scale", request.service)
         reply = cluster.ask(f"scale {request.service} to {request.replicas}", repeatable=True).ScaleService(request)
-        scaled.append(reply.service)
+        services.append(reply.service)
         for warning in reply.warnings:
             output.warn(warning)
         if options.output != "json":
             name = f"{reply.service.app}/{reply.service.meta.name}"
             print(f"{name}: {humanize.plural(reply.service.spec.replicas, 'task')} wanted")
     if options.output == "json":
-        output.print_items(scaled)
+        output.print_items(services)
     return EXIT_OK
 
 
-def _parse_scale_request(text: str, number: int, options: argparse.Namespace) -> control_pb2.ScaleServiceRequest:
+def _parse_scale_request(text: str, index: int, options: argparse.Namespace) -> control_pb2.ScaleServiceRequest:
     """Parses "web=3", or "web" with `--replicas 3`, into a request."""
     service, equals, count = text.rpartition("=")
     if not equals and options.replicas:
         service = text
         count = options.replicas
     if not service or not (count.isascii() and count.isdigit()):
-        following = options.counts[number + 1 : number + 2]
-        asked = following[0] if following and following[0].isdecimal() else options.replicas or "3"
-        message = f"{text!r} is not SERVICE=N; type: fairway scale {service or text}={asked}"
+        next_argument = options.counts[index + 1 : index + 2]
+        suggested_count = (
+            next_argument[0] if next_argument and next_argument[0].isdecimal() else options.replicas or "3"
+        )
+        message = f"{text!r} is not SERVICE=N; type: fairway scale {service or text}={suggested_count}"
         raise CommandFailed("scale", message, EXIT_USAGE)
     from spec.placement import REPLICAS_MAX  # imported late, since `ps` does not need it
 

@@ -28,30 +28,31 @@ def audit(options: argparse.Namespace) -> int:
         app=options.app,
         refused=options.refused,
     )
-    found = False
+    has_records = False
     for page in follow(connect(options), "read the audit log", lambda stub: stub.ListAudit(request), again=True):
-        request.after_revision, found = page.revision, found or bool(page.records)
+        request.after_revision = page.revision
+        has_records = has_records or bool(page.records)
         for record in page.records:
             if options.output == "json":
                 print(json.dumps(record_fields(record)), flush=True)
             else:
                 print(f"{humanize.timestamp(record.unix_ms)}  {record_line(record)}", flush=True)
-    if not found and options.output != "json":
+    if not has_records and options.output != "json":
         print("No records match.", file=sys.stderr)
     return EXIT_OK
 
 
 def retention(options: argparse.Namespace) -> int:
-    wanted = audit_pb2.AuditRetention(
+    request = audit_pb2.AuditRetention(
         age_ms_max=option_duration_ms("--age", options.age, needs_unit=True) if options.age else 0,
         bytes_max=_size_bytes(options.size),
     )
     operation = "set the retention of the audit log"
-    if problem := retention_problem(wanted):
+    if problem := retention_problem(request):
         raise CommandFailed(operation, problem, EXIT_USAGE)
     cluster = connect(options)
     if options.age or options.size:
-        reply = cluster.ask(operation).SetAuditRetention(wanted)
+        reply = cluster.ask(operation).SetAuditRetention(request)
     else:
         reply = cluster.read("read the retention of the audit log").GetAuditRetention(
             audit_pb2.GetAuditRetentionRequest()

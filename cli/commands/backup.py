@@ -33,16 +33,16 @@ CONTEXT_STEM_CHARACTERS_MAX = 48  # leaves room for "-rehearsal" and a number
 def create(options: argparse.Namespace) -> int:
     operation = f"back up to {options.file}"
     seal = passphrase.new_seal()
-    phrase = _passphrase(operation, options.passphrase_file)
-    if phrase != passphrase.visible(phrase):
+    secret = _read_passphrase(operation, options.passphrase_file)
+    if secret != passphrase.visible(secret):
         output.warn(f"the passphrase includes a byte order mark or spaces around it from {options.passphrase_file}")
-    request = control_pb2.CreateBackupRequest(seal=seal, sealing_key=_key(operation, phrase, seal))
+    request = control_pb2.CreateBackupRequest(seal=seal, sealing_key=_derive_key(operation, secret, seal))
     path = Path(options.file)
     if path.exists():
         raise CommandFailed(operation, "the file already exists; choose another name or remove it first")
-    unfinished = path.with_name(f".{path.name}.unfinished")
+    partial_path = path.with_name(f".{path.name}.unfinished")
     try:
-        with os.fdopen(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | _BINARY, 0o600), "wb") as file:
+        with os.fdopen(os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | _BINARY, 0o600), "wb") as file:
             replies = connect(options).stream(
                 operation, lambda control: control.CreateBackup(request, timeout=CALL_SECONDS_MAX)
             )
@@ -51,23 +51,23 @@ def create(options: argparse.Namespace) -> int:
                 (envelope or file).write(reply.data)
             if envelope is not None:
                 envelope.finish()
-        contents = _verify_backup(operation, unfinished, request.sealing_key)
-        durable.replace(unfinished, path)
+        contents = _verify_backup(operation, partial_path, request.sealing_key)
+        durable.replace(partial_path, path)
     except OSError as error:
         raise CommandFailed(operation, f"{error.strerror or error}") from error
     finally:
-        unfinished.unlink(missing_ok=True)
+        partial_path.unlink(missing_ok=True)
     _print_contents(options, path, contents, "Wrote and checked")
     return EXIT_OK
 
 
 def verify(options: argparse.Namespace) -> int:
-    of_target = options.target or options.volume
-    if bool(of_target or options.all_data or options.drill) == bool(options.file or options.passphrase_file) or not (
-        of_target or options.file
-    ):
+    target_or_volume = options.target or options.volume
+    has_target_options = bool(target_or_volume or options.all_data or options.drill)
+    has_file_options = bool(options.file or options.passphrase_file)
+    if has_target_options == has_file_options or not (target_or_volume or options.file):
         raise CommandFailed("verify a backup", "name either a file, or a target with --from", EXIT_USAGE)
-    if of_target:
+    if target_or_volume:
         return backup_targets.verify(options)
     operation = f"verify {options.file}"
     path = Path(options.file)
@@ -88,12 +88,12 @@ def verify(options: argparse.Namespace) -> int:
 def restore(options: argparse.Namespace) -> int:
     if options.end_rehearsal:
         return _end_rehearsal(options)
-    first, name = backup_targets.restore_source(options)
+    first_request, name = backup_targets.restore_source(options)
     operation = f"restore {name}"
     if options.file:
-        _, first.sealing_key = _contents_and_key(operation, Path(options.file), options.passphrase_file)
-    first.rehearsal = options.rehearsal
-    plan = _send(options, operation, first, plan_only=True)
+        _, first_request.sealing_key = _contents_and_key(operation, Path(options.file), options.passphrase_file)
+    first_request.rehearsal = options.rehearsal
+    plan = _send_restore(options, operation, first_request, plan_only=True)
     if options.rehearsal and not plan.plan.rehearsal:
         raise CommandFailed(
             operation, "this host's fairwayd is too old for --rehearsal: upgrade fairway, and restart it"
@@ -101,16 +101,16 @@ def restore(options: argparse.Namespace) -> int:
     if options.plan:
         return _show_plan(options, plan.plan, f"Restoring {name} would")
     _confirm(options, plan.plan, f"Restoring {name} will")
-    reply = _send(options, operation, first, plan_only=False)
+    reply = _send_restore(options, operation, first_request, plan_only=False)
     context = "" if options.no_context else store_context(_context_name(reply), reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
-    restored = "restored as a rehearsal" if options.rehearsal else "restored"
-    print(f"The cluster {reply.cluster_name} is {restored}; this host is its only voter.")
+    outcome = "restored as a rehearsal" if options.rehearsal else "restored"
+    print(f"The cluster {reply.cluster_name} is {outcome}; this host is its only voter.")
     if context:
         print(f"The context {context} is stored here.")
-    _print_next(reply.plan)
+    _print_next_steps(reply.plan)
     return EXIT_OK
 
 
@@ -137,7 +137,7 @@ def _end_rehearsal(options: argparse.Namespace) -> int:
         output.print_json(output.plain(reply))
         return EXIT_OK
     print("The rehearsal has ended; this is the real cluster now.")
-    _print_next(reply.plan)
+    _print_next_steps(reply.plan)
     return EXIT_OK
 
 
@@ -151,34 +151,34 @@ def recover(options: argparse.Namespace) -> int:
         output.print_json(output.plain(reply))
         return EXIT_OK
     print(reply.message)
-    _print_next(reply.plan)
+    _print_next_steps(reply.plan)
     return EXIT_OK
 
 
-# ---- asking the daemon --------------------------------------------------------------------------
+# ---- calls to the daemon ------------------------------------------------------------------------
 
 
 def _recover(options: argparse.Namespace, request: control_pb2.RecoverRequest) -> control_pb2.RecoverReply:
     return connect_local(options).ask_local("recover").Recover(request, timeout=CALL_SECONDS_MAX)
 
 
-def _send(
-    options: argparse.Namespace, operation: str, first: control_pb2.RestoreRequest, plan_only: bool
+def _send_restore(
+    options: argparse.Namespace, operation: str, first_request: control_pb2.RestoreRequest, plan_only: bool
 ) -> control_pb2.RestoreReply:
-    first.node_name = options.name
-    first.address = options.address
-    first.plan_only = plan_only
-    first.labels.update(labels_of(options.label))
-    first.public_address = options.public_address
+    first_request.node_name = options.name
+    first_request.address = options.address
+    first_request.plan_only = plan_only
+    first_request.labels.update(labels_of(options.label))
+    first_request.public_address = options.public_address
     require_public_addresses(connect_local(options), options.public_address)
-    messages = _messages(first, options.file) if options.file else iter([first])
+    messages = _restore_requests(first_request, options.file) if options.file else iter([first_request])
     timeout_s = CALL_SECONDS_MAX if options.file else backup_targets.TRANSFER_SECONDS_MAX
     return connect_local(options).ask_local(operation).Restore(messages, timeout=timeout_s)
 
 
-def _messages(first: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:
-    yield first
-    with _open_backup(Path(path), first.sealing_key) as file:
+def _restore_requests(first_request: control_pb2.RestoreRequest, path: str) -> Iterator[control_pb2.RestoreRequest]:
+    yield first_request
+    with _open_backup(Path(path), first_request.sealing_key) as file:
         while data := file.read(CHUNK_BYTES):
             yield control_pb2.RestoreRequest(data=data)
 
@@ -195,7 +195,7 @@ def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple
         if not passphrase_file:
             return contents, b""
         header = contents.header
-        key = _fitting_key(
+        key = _find_key(
             operation,
             passphrase_file,
             header.seal,
@@ -210,15 +210,15 @@ def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple
             return file.read(1)
 
     with _reporting_read_errors(operation, path):
-        key = _fitting_key(operation, passphrase_file, seal, read_start)
+        key = _find_key(operation, passphrase_file, seal, read_start)
     return _verify_backup(operation, path, key), key
 
 
-def _fitting_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
+def _find_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
     """Returns the key of the first passphrase variant that `attempt` accepts, or else of the unmodified passphrase."""
     keys = []
-    for spelling in passphrase.spellings(_passphrase(operation, path)):
-        keys.append(_key(operation, spelling, seal))
+    for spelling in passphrase.spellings(_read_passphrase(operation, path)):
+        keys.append(_derive_key(operation, spelling, seal))
         with contextlib.suppress(passphrase.WrongPassphrase, backup_file.BackupBroken):
             attempt(keys[-1])
             return keys[-1]
@@ -246,15 +246,15 @@ def _reporting_read_errors(operation: str, path: Path) -> Iterator[None]:
         raise CommandFailed(operation, f"{path} cannot be used: {error}") from error
 
 
-def _key(operation: str, phrase: bytes, seal: BackupSeal) -> bytes:
+def _derive_key(operation: str, secret: bytes, seal: BackupSeal) -> bytes:
     """Derives the sealing key from the passphrase. The passphrase itself never leaves this process."""
     try:
-        return passphrase.sealing_key(phrase, seal)
+        return passphrase.sealing_key(secret, seal)
     except passphrase.WrongPassphrase as error:
         raise CommandFailed(operation, str(error)) from error
 
 
-def _passphrase(operation: str, path: str) -> bytes:
+def _read_passphrase(operation: str, path: str) -> bytes:
     try:
         if path == "-":
             content = sys.stdin.buffer.read(PASSPHRASE_FILE_BYTES_MAX)
@@ -268,7 +268,7 @@ def _passphrase(operation: str, path: str) -> bytes:
         raise CommandFailed(operation, str(error)) from error
 
 
-# ---- showing ------------------------------------------------------------------------------------
+# ---- output -------------------------------------------------------------------------------------
 
 
 def _print_contents(options: argparse.Namespace, path: Path, contents: backup_file.BackupContents, prefix: str) -> None:
@@ -304,7 +304,7 @@ def _show_plan(options: argparse.Namespace, plan: control_pb2.DisasterPlan, pref
         output.print_json(output.plain(plan))
     else:
         _print_plan(plan, prefix, sys.stdout)
-        _print_next(plan)
+        _print_next_steps(plan)
     return EXIT_OK
 
 
@@ -315,7 +315,7 @@ def _print_plan(plan: control_pb2.DisasterPlan, prefix: str, stream: TextIO) -> 
             print(f"  - {sentence}", file=stream)
 
 
-def _print_next(plan: control_pb2.DisasterPlan) -> None:
+def _print_next_steps(plan: control_pb2.DisasterPlan) -> None:
     if plan.next:
         print("Afterwards:")
         print("\n".join(f"  - {sentence}" for sentence in plan.next))

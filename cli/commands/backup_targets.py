@@ -32,7 +32,7 @@ _AMBIGUOUS_COMMENT = (
 )
 
 
-def _text(operation: str, name: str) -> str:
+def _read_text(operation: str, name: str) -> str:
     if not name:
         return ""
     try:
@@ -51,16 +51,16 @@ def _variables(operation: str, name: str) -> dict[str, str]:
     whitespace are removed.
     """
     variables = {}
-    for number, line in enumerate(map(str.strip, _text(operation, name).split("\n")), 1):
+    for number, line in enumerate(map(str.strip, _read_text(operation, name).split("\n")), 1):
         if line and not line.startswith("#"):
             key, equals, value = line.removeprefix("export ").partition("=")
             if not equals or not (key := key.strip()).isidentifier():
                 raise CommandFailed(operation, f"{name}, line {number}: write it like NAME=value", EXIT_USAGE)
-            parts = _VALUE.fullmatch(value)
-            assert parts is not None
-            if parts["comment"] and key == "RESTIC_PASSWORD":
+            match = _VALUE.fullmatch(value)
+            assert match is not None
+            if match["comment"] and key == "RESTIC_PASSWORD":
                 raise CommandFailed(operation, f"{name}, line {number}: {_AMBIGUOUS_COMMENT}", EXIT_USAGE)
-            variables[key] = parts["quoted"] if parts["quote"] else parts["plain"].strip()
+            variables[key] = match["quoted"] if match["quote"] else match["plain"].strip()
     return variables
 
 
@@ -71,12 +71,12 @@ def _access(options: argparse.Namespace, operation: str) -> messages.BackupAcces
     password = variables.pop("RESTIC_PASSWORD", "")
     access = messages.BackupAccess(
         repository=(options.repository or repository).removeprefix("local:"),
-        password=(_text(operation, options.password_file) or password).strip(),
+        password=(_read_text(operation, options.password_file) or password).strip(),
         environment=variables,
         options=options.option,
-        ca_pem=_text(operation, options.ca_file),
-        ssh_key=_text(operation, options.ssh_key_file),
-        known_hosts=_text(operation, options.known_hosts_file),
+        ca_pem=_read_text(operation, options.ca_file),
+        ssh_key=_read_text(operation, options.ssh_key_file),
+        known_hosts=_read_text(operation, options.known_hosts_file),
     )
     if not access.repository or not (access.password or options.password_file):
         raise CommandFailed(operation, "--repository and --password-file are needed", EXIT_USAGE)
@@ -96,8 +96,8 @@ def create(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
-    which = "new" if reply.initialised else "existing"
-    print(f"The target {options.name} uses the {which} repository {reply.target.location}.")
+    repository_state = "new" if reply.initialised else "existing"
+    print(f"The target {options.name} uses the {repository_state} repository {reply.target.location}.")
     print("Keep its password and credentials outside the cluster: without them, nothing can be restored.")
     if not reply.target.HasField("policy"):
         print(f"To back up the cluster's state and images there: fairway cluster backup --to {options.name}")
@@ -106,7 +106,7 @@ def create(options: argparse.Namespace) -> int:
 
 def change_password(options: argparse.Namespace) -> int:
     operation = f"change the password of the backup target {options.name}"
-    access = messages.BackupAccess(password=_text(operation, options.password_file).strip())
+    access = messages.BackupAccess(password=_read_text(operation, options.password_file).strip())
     require_level(cluster := connect(options), operation, RECOVERY_LEVEL, "changes of a target's password")
     request = messages.SetBackupTargetRequest(name=options.name, access=access, only_password=True)
     reply = cluster.ask(operation).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
@@ -146,13 +146,13 @@ def ls(options: argparse.Namespace) -> int:
 
 def _ls_names(options: argparse.Namespace, cluster: Cluster, operation: str) -> int:
     """Lists what non-admins may see: the names of the targets that their tenants can use."""
-    found: dict[str, messages.BackupTarget] = {}
+    targets: dict[str, messages.BackupTarget] = {}
     for view in cluster.read(operation).ListTenants(ListTenantsRequest(name=cluster.tenant)).tenants:
         for name in view.tenant.backup_targets:
-            found.setdefault(name, messages.BackupTarget(meta=Meta(name=name))).tenants.append(view.tenant.meta.name)
+            targets.setdefault(name, messages.BackupTarget(meta=Meta(name=name))).tenants.append(view.tenant.meta.name)
     return output.print_list(
         options,
-        [found[name] for name in sorted(found)],
+        [targets[name] for name in sorted(targets)],
         lambda target: target.meta.name,
         ("TARGET", "TENANTS"),
         lambda target: (target.meta.name, ", ".join(target.tenants)),
@@ -172,27 +172,30 @@ def back_up_cluster(options: argparse.Namespace) -> int:
     operation = f"back up the cluster to {options.to}"
     policy = BackupPolicy()
     key_path = KeyPath(Diagnostics())
-    keep = dict(rule.strip().partition("=")[::2] for rule in options.keep.split(",")) if options.keep else None
-    given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
-    POLICY.read({key: value for key, value in given.items() if value}, policy, key_path)
+    retention = dict(rule.strip().partition("=")[::2] for rule in options.keep.split(",")) if options.keep else None
+    settings = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": retention}
+    POLICY.read({key: value for key, value in settings.items() if value}, policy, key_path)
     check_policy(policy, key_path)
     if key_path.findings.problems:
         raise CommandFailed(operation, "; ".join(map(str, key_path.findings.problems)), EXIT_USAGE)
     cluster = connected(options, operation)
     request = messages.BackUpClusterRequest(policy=policy, stop=options.stop, accept_older=options.accept_older)
-    started = cluster.ask(operation).BackUpCluster(request)
+    reply = cluster.ask(operation).BackUpCluster(request)
     if options.stop and options.output != "json":
         print(f"The cluster's state is no longer backed up to {options.to}.")
-    return follow(cluster, options, operation, started)
+    return follow(cluster, options, operation, reply)
 
 
 def verify(options: argparse.Namespace) -> int:
     operation = f"verify the backups {f'of {options.volume}' if options.volume else f'at {options.target}'}"
     replies = []
-    if options.all_data if options.drill else options.volume:
+    conflicting_option = options.all_data if options.drill else options.volume
+    if conflicting_option:
         raise CommandFailed(operation, "--volume is for --drill, and --all-data is not", EXIT_USAGE)
     request = messages.VerifyBackupsRequest(target=options.target, all_data=options.all_data)
-    request.drill, request.volume, cluster = options.drill, options.volume, connected(options, operation)
+    request.drill = options.drill
+    request.volume = options.volume
+    cluster = connected(options, operation)
     if options.drill:
         require_level(cluster, operation, RECOVERY_LEVEL, "drills")
     for reply in cluster.stream(operation, lambda control: control.VerifyBackups(request)):
@@ -208,8 +211,8 @@ def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
     """Returns the first request of `fairway cluster restore`, and a display name for the backup's source."""
     operation = "restore a cluster"
     names = ("repository", "password_file", "env_file", "ca_file", "ssh_key_file", "known_hosts_file", "option")
-    of_repository = any(getattr(options, name) for name in (*names, "at", "cluster"))
-    if bool(options.file) == bool(of_repository) or (options.file and not options.passphrase_file):
+    has_repository_options = any(getattr(options, name) for name in (*names, "at", "cluster"))
+    if bool(options.file) == bool(has_repository_options) or (options.file and not options.passphrase_file):
         raise CommandFailed(
             operation, "name a file and --passphrase-file, or --repository and --password-file", EXIT_USAGE
         )
@@ -217,5 +220,5 @@ def restore_source(options: argparse.Namespace) -> tuple[RestoreRequest, str]:
         return RestoreRequest(), options.file
     access = _access(options, operation)
     request = RestoreRequest(source=access, at_unix_ms=at_unix_ms(options), cluster=options.cluster)
-    request.earlier_password = _text(operation, options.passphrase_file).strip()
+    request.earlier_password = _read_text(operation, options.passphrase_file).strip()
     return request, location_of(access.repository)

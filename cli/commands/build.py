@@ -22,8 +22,8 @@ def build(options: argparse.Namespace) -> int:
     model = read_model([*files, *options.files], choices)
     sections = project.sections(model)
     operation = f"build {model.name}"
-    if unbuilt := [name for name in services if name not in sections]:
-        raise CommandFailed(operation, f"{', '.join(unbuilt)} has no build section")
+    if not_buildable := [name for name in services if name not in sections]:
+        raise CommandFailed(operation, f"{', '.join(not_buildable)} has no build section")
     if not sections:
         raise CommandFailed(operation, "no service has a build section")
     builder = builders.find(operation, os.environ, options.builder)
@@ -31,9 +31,9 @@ def build(options: argparse.Namespace) -> int:
         raise CommandFailed(operation, f"no builder works here: {builders.INSTALL}")
     build_options = project.BuildFlags(options.builder, options.no_cache, options.pull, options.build_arg)
     stream = sys.stderr if options.quiet else sys.stdout
-    built = project.build(model, builder, services or sections, connect(options), stream, build_options)
+    images = project.build(model, builder, services or sections, connect(options), stream, build_options)
     if options.quiet:
-        print("\n".join(sorted(built)))
+        print("\n".join(sorted(images)))
     else:
-        print(f"Built {humanize.plural(len(built), 'image')}")
+        print(f"Built {humanize.plural(len(images), 'image')}")
     return EXIT_OK

@@ -1,4 +1,4 @@
-"""`init`, `join` and `status`."""
+"""Implements `init`, `join`, `leave` and `status`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from proto.rules.levels import MONITORING_LEVEL
 from spec.overload import overload_texts
 from spec.rehearsal import END_COMMAND
 
-# Making keys, joining and the first snapshot take longer than other calls.
+# Longer than for other calls, since these generate keys, join the cluster and transfer the first snapshot.
 MEMBERSHIP_SECONDS_MAX = 120.0
 SESSION_MS_MAX = 30_000
 TOKEN_CHARACTERS_MAX = 4096
@@ -47,7 +47,7 @@ def initialise_request(
     if options.strict and options.no_strict:
         raise CommandFailed("init", "give --strict or --no-strict, not both", EXIT_USAGE)
     strict = options.strict or (strict_by_default and not options.no_strict)
-    chosen = options.encryption or ("" if strict else "none")
+    encryption_name = options.encryption or ("" if strict else "none")
     if not 0 <= options.vxlan_port <= 65535:
         raise CommandFailed("--vxlan-port", f"{options.vxlan_port} is not between 1 and 65535", EXIT_USAGE)
     return control_pb2.InitialiseRequest(
@@ -61,7 +61,7 @@ def initialise_request(
             vxlan_port=options.vxlan_port,
             trusted_cidrs=options.trusted_cidr,
             ipv6_prefix=options.ipv6_prefix,
-            encryption=ENCRYPTIONS.get(chosen, objects_pb2.ENCRYPTION_UNSPECIFIED),
+            encryption=ENCRYPTIONS.get(encryption_name, objects_pb2.ENCRYPTION_UNSPECIFIED),
         ),
         labels=labels_of(options.label),
         strict=strict,
@@ -80,8 +80,11 @@ def make_cluster(daemon: Cluster, request: control_pb2.InitialiseRequest) -> con
 def say_choices(
     options: argparse.Namespace, request: control_pb2.InitialiseRequest, reply: control_pb2.InitialiseReply
 ) -> list[str]:
-    """Returns lines about what protects the new cluster, and warns if its traffic may cross the internet as it is."""
-    # A daemon before 0.10 says neither, and never turns encryption on by itself.
+    """Returns lines that describe the new cluster's encryption and strictness.
+
+    Also warns if its traffic may cross the internet unencrypted.
+    """
+    # Daemons before 0.10 set neither `encrypted` nor `on_internet`, and never turn encryption on by themselves.
     encrypted = reply.encrypted or request.network.encryption == objects_pb2.ENCRYPTION_WIREGUARD
     on_internet = reply.on_internet or (
         not request.public_address and is_on_internet(reply.address.rpartition(":")[0].strip("[]"))
@@ -136,23 +139,24 @@ def init(options: argparse.Namespace) -> int:
 
 
 def store_context(name: str, reply: control_pb2.InitialiseReply | control_pb2.RestoreReply) -> str:
+    """Stores a context with the operator's credentials. Returns its name, or "" if it could not be stored."""
     pem = {
         "certificate": reply.operator_certificate_pem,
         "key": reply.operator_private_key_pem,
         "ca": reply.ca_certificate_pem,
     }
     try:
-        known = contexts.read(contexts.folder_of(os.environ))
-        return contexts.add(known, name, [reply.address], pem, reply.cluster_id)
+        saved_contexts = contexts.read(contexts.folder_of(os.environ))
+        return contexts.add(saved_contexts, name, [reply.address], pem, reply.cluster_id)
     except CommandFailed as failure:
-        # The cluster is there all the same, and root reaches it by this host's socket.
+        # Only a warning: the cluster exists, and root can reach it through this host's socket.
         output.warn(f"the operator's certificate was not stored: {failure}")
         return ""
 
 
 def join(options: argparse.Namespace) -> int:
     token = options.token
-    if token == "-":  # noqa: S105 - a mark, not a secret
+    if token == "-":  # noqa: S105 - this means standard input and is not a secret
         token = sys.stdin.readline(TOKEN_CHARACTERS_MAX).strip()
     if not token:
         raise CommandFailed("join", "the token is empty", EXIT_USAGE)
@@ -177,7 +181,10 @@ def join(options: argparse.Namespace) -> int:
 
 
 def wait_for_leader(host: Cluster, operation: str) -> None:
-    """Waits until a host that has just joined has a session, since the join port may be all that it reaches."""
+    """Waits until a host that has just joined has a session with the leader.
+
+    A successful join does not prove this, since a firewall may let through only the join port.
+    """
     with waiting(host, operation, SESSION_MS_MAX, "The host has joined, and keeps trying to reach the leader.") as wait:
         for status in wait.poll(lambda: host.ask_local(operation).Status(control_pb2.LocalStatusRequest())):
             if status.is_copy or status.phase == "removed":
@@ -195,13 +202,14 @@ def leave(options: argparse.Namespace) -> int:
 
 
 def labels_of(texts: list[str]) -> dict[str, str]:
-    found = {}
+    """Parses the NAME=VALUE arguments of --label."""
+    labels = {}
     for text in texts:
         name, equals, value = text.partition("=")
         if not name or not equals:
             raise CommandFailed("--label", f"{text!r} is not NAME=VALUE", EXIT_USAGE)
-        found[name] = value
-    return found
+        labels[name] = value
+    return labels
 
 
 def status(options: argparse.Namespace) -> int:
@@ -210,7 +218,7 @@ def status(options: argparse.Namespace) -> int:
     if cluster.is_local:
         host = cluster.ask_local("show the status").Status(control_pb2.LocalStatusRequest(with_outage=True))
         if host.phase not in ("member", "starting"):
-            return _without_cluster(options, host)
+            return _print_status_without_cluster(options, host)
     try:
         reply, nodes, alerts = read_status(cluster)
     except CommandFailed:
@@ -234,11 +242,13 @@ def status(options: argparse.Namespace) -> int:
 
 
 def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
-    """Prints the problems whose alert does not fire: they are new, planned or ignored."""
-    known = problems_if_known(cluster)
-    shown = {(alert.subject_id, alert.meta.name) for alert in alerts}
-    if known is not None and (
-        lines := summaries(problem for problem in known.problems if (problem.subject_id, problem.name) not in shown)
+    """Prints the problems that have no firing alert because they are new, planned or ignored."""
+    problem_report = problems_if_known(cluster)
+    alerted = {(alert.subject_id, alert.meta.name) for alert in alerts}
+    if problem_report is not None and (
+        lines := summaries(
+            problem for problem in problem_report.problems if (problem.subject_id, problem.name) not in alerted
+        )
     ):
         print("\nProblems without an alert; `fairway why` explains them:", *lines, sep="\n  ")
 
@@ -256,6 +266,7 @@ def plain_status(
     alerts: list[Alert],
     host: control_pb2.LocalStatusReply | None,
 ) -> dict[str, object]:
+    """Returns the status as a dictionary for JSON output."""
     return {
         **output.plain(reply),
         "nodes": [output.plain(view) for view in nodes],
@@ -284,7 +295,7 @@ def print_status(
         print_firing(alerts)
 
 
-def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusReply) -> int:
+def _print_status_without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusReply) -> int:
     if options.output == "json":
         output.print_json({"cluster": None, "host": output.plain(host)})
     else:
@@ -296,60 +307,68 @@ def _without_cluster(options: argparse.Namespace, host: control_pb2.LocalStatusR
 
 def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     names = {node.meta.id: node.meta.name for node in reply.nodes}
-    down = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
+    down_hosts = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
     total = humanize.plural(len(reply.nodes), "host")
     voters = ", ".join(sorted(names.get(node_id, node_id) for node_id in reply.voters))
-    awaited = [
+    awaited_hosts = [
         node.meta.name
         for node in reply.nodes
-        if node.awaited_until_unix_ms and not node.held and node.meta.name in down
+        if node.awaited_until_unix_ms and not node.held and node.meta.name in down_hosts
     ]
     rows = [
         ("Cluster", f"{reply.cluster.meta.name} ({reply.cluster.meta.id})"),
-        ("Hosts", f"{total}, down: {_names(down)}" if down else f"{total}, none down"),
+        ("Hosts", f"{total}, down: {_format_hosts(down_hosts)}" if down_hosts else f"{total}, none down"),
         ("Voters", voters),
-        ("Fairway", _versions(reply)),
+        ("Fairway", _format_versions(reply)),
         ("Leader", f"{names.get(reply.leader_id, reply.leader_id) or 'none'} (term {reply.term})"),
         ("Revision", str(reply.revision)),
-        ("Addresses", _addresses(reply.cluster.network)),
-        ("Encryption", _encryption(reply.cluster)),
+        ("Addresses", _format_pools(reply.cluster.network)),
+        ("Encryption", _format_encryption(reply.cluster)),
         ("Apps", f"{reply.app_count} with {humanize.plural(reply.service_count, 'service')}"),
         ("Tasks", f"{reply.task_running_count} running, {reply.task_wanted_count} wanted"),
     ]
     if reply.cluster.rehearsal:
         rows.insert(1, ("Rehearsal", f"it changes nothing outside itself; to make it the real cluster: {END_COMMAND}"))
     rows += [("Overload", problem) for problem, _ in overload_texts(reply.overload)]
-    if awaited:
-        rows.append(("Waiting", f"for {_names(awaited)}, not back since the whole cluster stopped; tasks there wait"))
+    if awaited_hosts:
+        rows.append(
+            (
+                "Waiting",
+                f"for {_format_hosts(awaited_hosts)}, not back since the whole cluster stopped; tasks there wait",
+            )
+        )
     if reply.cluster.rebalancing.after_return:
         rows.append(("Balance", "uneven since a host came back late; tasks move soon (now: fairway rebalance)"))
     print(details_text(rows, 12))
 
 
-def _names(names: list[str]) -> str:
+def _format_hosts(names: list[str]) -> str:
     return ", ".join(names) if len(names) <= SUMMARY_ROWS_MAX else f"{len(names)} hosts"
 
 
-def _encryption(cluster: objects_pb2.Cluster) -> str:
-    """What hosts do now; `fairway network encryption status` says where they are going and what they wait for."""
+def _format_encryption(cluster: objects_pb2.Cluster) -> str:
+    """Formats the encryption now in use. `fairway network encryption status` shows pending changes."""
     return f"WireGuard, keys of epoch {cluster.encryption.sending}" if cluster.encryption.sending else "none"
 
 
-def _addresses(network: objects_pb2.NetworkSettings) -> str:
-    """Where addresses of tasks and services come from: pools, and the prefix that stands before them in IPv6."""
+def _format_pools(network: objects_pb2.NetworkSettings) -> str:
+    """Formats the address pools of tasks and services, and their IPv6 prefix."""
     pools = f"tasks {network.host_pool}, services {network.vip_pool}"
     return f"{pools}, in IPv6 behind {network.ipv6_prefix}" if network.ipv6_prefix else f"{pools}, no IPv6"
 
 
-def _versions(reply: control_pb2.GetClusterReply) -> str:
-    """The one version of all hosts, or during an upgrade who runs which; and the level that all of them know."""
+def _format_versions(reply: control_pb2.GetClusterReply) -> str:
+    """Formats the hosts' Fairway version and the cluster's feature level.
+
+    During an upgrade, lists which hosts run which version.
+    """
     hosts: dict[str, list[str]] = {}
     for node in reply.nodes:
         hosts.setdefault(node.description.fairway_version or "unknown", []).append(node.meta.name)
     level = max(reply.cluster.feature_level, 1)
     if len(hosts) <= 1:
         return f"{next(iter(hosts), 'unknown')}, feature level {level}"
-    mixed = "; ".join(f"{version} on {_names(sorted(names))}" for version, names in sorted(hosts.items()))
+    mixed = "; ".join(f"{version} on {_format_hosts(sorted(names))}" for version, names in sorted(hosts.items()))
     return f"{mixed}; feature level {level}"
 
 
@@ -370,6 +389,8 @@ def _print_outage(outage: control_pb2.Outage) -> None:
     rows = [("Running", ", ".join(outage.running_tasks) or "nothing")]
     rows += [("Waiting", f"{task.name}: {escape_controls(task.reason)}") for task in outage.waiting_tasks]
     if count := outage.needed_voter_count:
-        some = f"{count} of " if count < len(outage.silent_voters) else ""
-        rows.append(("To start", f"{some}{', '.join(outage.silent_voters)}, so that a majority of the voters answers"))
+        prefix = f"{count} of " if count < len(outage.silent_voters) else ""
+        rows.append(
+            ("To start", f"{prefix}{', '.join(outage.silent_voters)}, so that a majority of the voters answers")
+        )
     print(details_text(rows, 12), flush=True)

@@ -16,7 +16,7 @@ from proto import control_pb2, objects_pb2
 from spec.stored import STORED, Stored
 
 CALL_SECONDS_MAX = 3.0
-_OF_TASKS = frozenset({"TASK", "SERVICE", "APP/SERVICE", "SERVICE=", "JOB", "APP"})
+_KINDS_IN_TASK_LISTING = frozenset({"TASK", "SERVICE", "APP/SERVICE", "SERVICE=", "JOB", "APP"})
 
 
 def complete(arguments: Sequence[str]) -> int:
@@ -32,37 +32,37 @@ def complete(arguments: Sequence[str]) -> int:
     with suppress(CommandFailed):
         if "CONTEXT" in kinds:
             names.update(contexts.read(contexts.folder_of(os.environ)).known)
-        if _OF_TASKS & set(kinds) or any(kind in _LISTS for kind in kinds):
+        if _KINDS_IN_TASK_LISTING & set(kinds) or any(kind in _LISTERS for kind in kinds):
             names.update(_names(connect(options, prompts=False, all_tenants="TENANT" in kinds), kinds))
     print("".join(f"{name}\n" for name in sorted(names)), end="")
     return EXIT_OK
 
 
 def _names(cluster: Cluster, kinds: Sequence[str]) -> Iterable[str]:
-    if _OF_TASKS & set(kinds):
+    if _KINDS_IN_TASK_LISTING & set(kinds):
         request = control_pb2.ListTasksRequest()
-        yield from _of_tasks(cluster.ask("tasks").ListTasks(request, timeout=CALL_SECONDS_MAX), kinds)
+        yield from _names_in_listing(cluster.ask("tasks").ListTasks(request, timeout=CALL_SECONDS_MAX), kinds)
     for kind in kinds:
-        if kind in _LISTS:
-            yield from _LISTS[kind](cluster)
+        if kind in _LISTERS:
+            yield from _LISTERS[kind](cluster)
 
 
-def _of_tasks(listing: control_pb2.ListTasksReply, kinds: Sequence[str]) -> Iterable[str]:
+def _names_in_listing(listing: control_pb2.ListTasksReply, kinds: Sequence[str]) -> Iterable[str]:
     """Yields the names of the requested kinds as APP/NAME, and also as NAME if only one app uses that name."""
-    named = []
+    qualified_names = []
     if {"SERVICE", "SERVICE="} & set(kinds):
-        named += [(service.app, service.meta.name) for service in listing.services]
+        qualified_names += [(service.app, service.meta.name) for service in listing.services]
     if "JOB" in kinds:
-        named += [(service.app, service.meta.name) for service in listing.services if is_job(service)]
+        qualified_names += [(service.app, service.meta.name) for service in listing.services if is_job(service)]
     if "TASK" in kinds:
-        named += [(task.app, task.meta.name) for task in listing.tasks]
+        qualified_names += [(task.app, task.meta.name) for task in listing.tasks]
     if {"TASK", "SERVICE"} & set(kinds):
-        named += [
+        qualified_names += [
             (service.app, service.spec.container_name) for service in listing.services if service.spec.container_name
         ]
     apps: dict[str, set[str]] = {}
     suffix = "=" if "SERVICE=" in kinds else ""
-    for app, name in named:
+    for app, name in qualified_names:
         apps.setdefault(name, set()).add(app)
         yield f"{app}/{name}{suffix}"
     yield from (f"{name}{suffix}" for name, owners in apps.items() if len(owners) == 1)
@@ -98,18 +98,18 @@ def _files(kind: objects_pb2.FileKind.ValueType) -> Callable[[Cluster], Iterable
     return names
 
 
-def _name_lister(row: Stored) -> Callable[[Cluster], Iterable[str]]:
+def _name_lister(kind: Stored) -> Callable[[Cluster], Iterable[str]]:
     """Returns a function that lists one kind of object as NAME, or as APP/NAME for objects that belong to an app."""
 
     def names(cluster: Cluster) -> Iterable[str]:
-        found = getattr(fetch(cluster, row.word, ""), row.plural)
-        return (f"{getattr(item, 'app', '')}/{item.meta.name}".removeprefix("/") for item in found)
+        items = getattr(fetch(cluster, kind.word, ""), kind.plural)
+        return (f"{getattr(item, 'app', '')}/{item.meta.name}".removeprefix("/") for item in items)
 
     return names
 
 
-_LISTS: Mapping[str, Callable[[Cluster], Iterable[str]]] = {
-    **{kind.noun.upper(): _name_lister(kind) for kind in STORED if kind.noun.upper() not in _OF_TASKS},
+_LISTERS: Mapping[str, Callable[[Cluster], Iterable[str]]] = {
+    **{kind.noun.upper(): _name_lister(kind) for kind in STORED if kind.noun.upper() not in _KINDS_IN_TASK_LISTING},
     "HOST": _nodes,
     "TENANT": _tenants,
     "IMAGE": _images,

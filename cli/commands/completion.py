@@ -182,21 +182,21 @@ def zsh() -> str:
 
 
 def _shared_script() -> str:
-    cases = "\n".join(f"    {shlex.quote(path)}) {_assignments(here)} ;;" for path, here in facts().items())
-    nothing = 'fw_below="" fw_words="" fw_options="" fw_values="" fw_kinds="" fw_runs=""'
-    return f"_fairway_facts() {{\n  {nothing}\n  case $1 in\n{cases}\n  esac\n}}\n{_PARSE_FUNCTIONS}"
+    cases = "\n".join(f"    {shlex.quote(path)}) {_assignments(command)} ;;" for path, command in facts().items())
+    reset_variables = 'fw_below="" fw_words="" fw_options="" fw_values="" fw_kinds="" fw_runs=""'
+    return f"_fairway_facts() {{\n  {reset_variables}\n  case $1 in\n{cases}\n  esac\n}}\n{_PARSE_FUNCTIONS}"
 
 
-def _assignments(here: Facts) -> str:
-    parts = {
-        "below": " ".join(here.below),
-        "words": " ".join(here.words),
-        "options": " ".join(here.options),
-        "values": " ".join(f"{name}={value}" for name, value in here.values.items()),
-        "kinds": here.kinds,
-        "runs": "1" if here.runs_command else "",
+def _assignments(command: Facts) -> str:
+    variables = {
+        "below": " ".join(command.below),
+        "words": " ".join(command.words),
+        "options": " ".join(command.options),
+        "values": " ".join(f"{name}={value}" for name, value in command.values.items()),
+        "kinds": command.kinds,
+        "runs": "1" if command.runs_command else "",
     }
-    return " ".join(f"fw_{name}={shlex.quote(text)}" for name, text in parts.items() if text)
+    return " ".join(f"fw_{name}={shlex.quote(text)}" for name, text in variables.items() if text)
 
 
 def fish() -> str:

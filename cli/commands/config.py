@@ -40,23 +40,23 @@ def config(options: argparse.Namespace) -> int:
         if choices.checks and not choices.keeps_variables:
             _validate(model)
         return EXIT_OK
-    form = options.format
+    output_format = options.format
     target = options.output
     if target in FORMATS:
-        form = target
+        output_format = target
         target = ""
-    wanted = next((name for name in _LISTS if getattr(options, name)), "")
-    if wanted:
-        text = "".join(f"{line}\n" for line in _LISTS[wanted](model))
+    list_name = next((name for name in _LISTERS if getattr(options, name)), "")
+    if list_name:
+        text = "".join(f"{line}\n" for line in _LISTERS[list_name](model))
     elif options.explain:
-        text = _format_explanations(model, form)
+        text = _format_explanations(model, output_format)
     elif options.variables:
-        text = _variables(model, form)
+        text = _variables(model, output_format)
     elif options.hash:
         text = _hashes(model, options.hash)
     else:
         data = _paths_as_written(model) if options.no_path_resolution else model.data
-        text = (as_json if form == "json" else as_yaml)(data, escape=not options.no_interpolate)
+        text = (as_json if output_format == "json" else as_yaml)(data, escape=not options.no_interpolate)
     if not target:
         if isinstance(sys.stdout, io.TextIOWrapper):
             sys.stdout.reconfigure(encoding="utf-8")  # Compose files are UTF-8 in every locale
@@ -99,47 +99,49 @@ def _environment(model: Model) -> Iterable[str]:
     return [f"{name}={value}" for name, value in sorted(model.environment.items())]
 
 
-def _parts(kind: str) -> Callable[[Model], Iterable[str]]:
+def _section_lister(kind: str) -> Callable[[Model], Iterable[str]]:
     return lambda model: sorted(model.data.get(kind, {}))
 
 
 # Keyed by the option that selects the list.
-_LISTS: Mapping[str, Callable[[Model], Iterable[str]]] = {
+_LISTERS: Mapping[str, Callable[[Model], Iterable[str]]] = {
     "services": _services,
     "images": _images,
-    "volumes": _parts("volumes"),
-    "networks": _parts("networks"),
+    "volumes": _section_lister("volumes"),
+    "networks": _section_lister("networks"),
     "profiles": _profiles,
     "environment": _environment,
 }
 
 
-def _variables(model: Model, form: str) -> str:
-    found = mentioned.variables(model.files)
-    if form == "json":
+def _variables(model: Model, output_format: str) -> str:
+    variables = mentioned.variables(model.files)
+    if output_format == "json":
         entries = {
-            explanation.name: {
-                "Name": explanation.name,
-                "DefaultValue": explanation.default,
-                "PresenceValue": explanation.alternate,
-                "Required": explanation.required,
+            variable.name: {
+                "Name": variable.name,
+                "DefaultValue": variable.default,
+                "PresenceValue": variable.alternate,
+                "Required": variable.required,
             }
-            for explanation in found
+            for variable in variables
         }
         return json.dumps(entries, indent=4) + "\n"
     from cli.printing.output import table
 
     headings = ("NAME", "REQUIRED", "DEFAULT VALUE", "ALTERNATE VALUE")
-    rows = [(variable.name, str(variable.required).lower(), variable.default, variable.alternate) for variable in found]
+    rows = [
+        (variable.name, str(variable.required).lower(), variable.default, variable.alternate) for variable in variables
+    ]
     return "\n".join(table(headings, rows)) + "\n"
 
 
-def _format_explanations(model: Model, form: str) -> str:
+def _format_explanations(model: Model, output_format: str) -> str:
     from cli.compose.explaining import explain_keys
     from cli.printing.output import table
 
-    found = explain_keys(model)
-    if form == "json":
+    explanations = explain_keys(model)
+    if output_format == "json":
         lines = [
             {
                 "file": explanation.place.file,
@@ -147,19 +149,22 @@ def _format_explanations(model: Model, form: str) -> str:
                 "key": explanation.key,
                 "meaning": explanation.meaning,
             }
-            for explanation in found
+            for explanation in explanations
         ]
         return json.dumps(lines, indent=2, ensure_ascii=False) + "\n"
-    rows = [(f"{variable.place.file}:{variable.place.line}", variable.key, variable.meaning) for variable in found]
+    rows = [
+        (f"{explanation.place.file}:{explanation.place.line}", explanation.key, explanation.meaning)
+        for explanation in explanations
+    ]
     return "\n".join(table(("LINE", "KEY", "ON A CLUSTER"), rows)) + "\n"
 
 
 def _hashes(model: Model, names: str) -> str:
     """Returns a hash of each service's configuration, one per line. The hashes are specific to Fairway."""
     services = model.data["services"]
-    wanted = sorted(services) if names == "*" else names.split(",")
+    service_names = sorted(services) if names == "*" else names.split(",")
     lines = []
-    for name in wanted:
+    for name in service_names:
         if name not in services:
             raise CommandFailed("", f"there is no service {name}")
         text = json.dumps(services[name], sort_keys=True)
@@ -170,9 +175,9 @@ def _hashes(model: Model, names: str) -> str:
 def _paths_as_written(model: Model) -> dict[str, Any]:
     data: Any = json.loads(json.dumps(model.data))
     for path, text in model.written.items():
-        part = data
-        for step in path[:-1]:
-            part = part[step]
-        part[path[-1]] = text
+        parent = data
+        for key in path[:-1]:
+            parent = parent[key]
+        parent[path[-1]] = text
     assert isinstance(data, dict)
     return data

@@ -69,11 +69,13 @@ def deploy(options: argparse.Namespace) -> int:
     ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
     prepare_images(options, cluster, project, request, stream, leave_missing=options.detach)
     request.take_over = options.take_over
-    _announce(options, cluster, project, request, warnings := Warnings())
+    warnings = Warnings()
+    _announce(options, cluster, project, request, warnings)
     reply = send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
         confirm_take_over(name, reply.plan)
-        request.take_over, request.request_id = True, secrets.token_hex(13)
+        request.take_over = True
+        request.request_id = secrets.token_hex(13)
         reply = send(cluster, project, request)
     if as_json:
         output.print_json(output.plain(reply))
@@ -83,10 +85,10 @@ def deploy(options: argparse.Namespace) -> int:
     warnings.show(reply.plan)
     if options.detach:
         return EXIT_OK
-    following = following_of(request, reply, settle_ms)
+    rollout = following_of(request, reply, settle_ms)
     rolls_back = request.app.roll_back_on_failure and not request.only_services
-    part = f"{', '.join(request.only_services)} of " if request.only_services else ""
-    return follow_deploy(cluster, following, reply, timeout_ms, stream, f"Deployed {part}{name}", rolls_back)
+    services_prefix = f"{', '.join(request.only_services)} of " if request.only_services else ""
+    return follow_deploy(cluster, rollout, reply, timeout_ms, stream, f"Deployed {services_prefix}{name}", rolls_back)
 
 
 def require_known_losses(options: argparse.Namespace, cluster: Cluster) -> None:
@@ -96,13 +98,14 @@ def require_known_losses(options: argparse.Namespace, cluster: Cluster) -> None:
 
 
 def name_files(project: Project) -> None:
+    """Prints the names of the Compose and env files that were read."""
     names = dict.fromkeys([*(file.name for file in project.model.files), *project.model.findings.env_files])
     print(f"Read {', '.join(names)}", file=sys.stderr)
 
 
-def show_outline(planned: control_pb2.PlanAppReply) -> None:
+def show_outline(reply: control_pb2.PlanAppReply) -> None:
     """Prints the changes without values, since the output of a deploy often ends up in a pipeline's log."""
-    for line in _change_lines(planned, output.colours(sys.stderr), with_values=False):
+    for line in _change_lines(reply, output.colours(sys.stderr), with_values=False):
         print(line, file=sys.stderr)
 
 
@@ -115,26 +118,26 @@ def _announce(
 ) -> None:
     """Prints what the deploy will do and asks for any confirmation. Raises CommandFailed if it must not proceed."""
     name = request.app.name
-    ask = partial(ask_for_plan, cluster, f"deploy {name}", project, request)
+    fetch_plan = partial(ask_for_plan, cluster, f"deploy {name}", project, request)
     try:
-        planned = ask()
+        plan_reply = fetch_plan()
     except CommandFailed:
         if may_stop(options):
             raise
-        return  # the deploy's own answer decides a script's exit status
-    if planned.other_project and not request.take_over:
-        confirm_take_over(name, planned)
+        return  # let the deploy call fail, so that it determines the exit status
+    if plan_reply.other_project and not request.take_over:
+        confirm_take_over(name, plan_reply)
         request.take_over = True
-    show_outline(planned)
-    confirm_losses(options, name, planned, warnings, ask)
+    show_outline(plan_reply)
+    confirm_losses(options, name, plan_reply, warnings, fetch_plan)
 
 
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
     expires = f"; it expires with its volumes at {humanize.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
     starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not volume.external for volume in spec.volumes.values())
-    is_new = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
-    return [f"Release {app.release}{expires}", *is_new] if app.release else is_new
+    new_app_lines = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
+    return [f"Release {app.release}{expires}", *new_app_lines] if app.release else new_app_lines
 
 
 def prepare_images(
@@ -152,9 +155,9 @@ def prepare_images(
         warn_of_other_options(project.model, request, cluster)
         return
     if request.lifetime_ms:  # plan a preview first: a refused one would leave its images behind
-        planned = deepcopy(request)
-        planned.images_to_build.extend(built_images(project.model, request.app).values())
-        ask_for_plan(cluster, f"deploy {name}", project, planned)
+        preview_request = deepcopy(request)
+        preview_request.images_to_build.extend(built_images(project.model, request.app).values())
+        ask_for_plan(cluster, f"deploy {name}", project, preview_request)
     built = provide_images(
         project.model, request, cluster, stream, BuildPolicy(options.build), options.builder, options.pull == "always"
     )
@@ -165,6 +168,7 @@ def prepare_images(
 def plan_request(
     cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest, stream: TextIO
 ) -> control_pb2.PlanAppReply:
+    """Asks the cluster what a deploy would change, without building or uploading anything."""
     operation = f"plan {request.app.name}"
     require_supported(cluster, operation, request)
     ship_files(cluster, operation, project, request.app, stream, plan_only=True)
@@ -187,9 +191,10 @@ def ask_for_plan(
 def following_of(
     request: control_pb2.DeployAppRequest, reply: control_pb2.DeployAppReply, settle_ms: int | None
 ) -> FollowedRollout:
+    """Returns the rollout to follow after a deploy."""
     name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    # The release's verdict may not answer a caller that deploys only some services or sets its own settle time.
+    # The verdict on the whole release may not apply if the caller deploys only some services or sets a settle time.
     uses_verdict = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
     return FollowedRollout(
         f"deploy {name}",
@@ -217,17 +222,17 @@ def _with_whole_file(project: Project, request: control_pb2.DeployAppRequest) ->
     """Adds the services and volumes that a partial deploy omits, so that the cluster can check references to them."""
     if not request.only_services:
         return request
-    whole = deepcopy(request)
+    full_request = deepcopy(request)
     for name in project.spec.services.keys() - request.app.services.keys():
-        whole.app.services[name].CopyFrom(project.spec.services[name])
+        full_request.app.services[name].CopyFrom(project.spec.services[name])
     for name in project.spec.volumes.keys() - request.app.volumes.keys():
-        whole.app.volumes[name].CopyFrom(project.spec.volumes[name])
-    return whole
+        full_request.app.volumes[name].CopyFrom(project.spec.volumes[name])
+    return full_request
 
 
 @contextlib.contextmanager
 def with_line(project: Project) -> Iterator[None]:
-    """Adds file and line to a refusal that names a key."""
+    """Adds the Compose file's name and line to an error from the cluster that refers to a key of that file."""
     try:
         yield
     except CommandFailed as failure:
@@ -253,29 +258,29 @@ def plan(options: argparse.Namespace) -> int:
 def require_supported(cluster: Cluster, operation: str, request: control_pb2.DeployAppRequest) -> None:
     """Refuses a request with parts that a leader of an older build would ignore."""
     app = request.app
-    needed = [*levels_needed(app)]
-    needed += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
-    needed += [(TRASH_LEVEL, "renewals of anonymous volumes")] if request.renew_anonymous_volumes else []
-    needed += [(LAYER_LEVEL, "deploys with --force-recreate")] if request.force_recreate else []
-    needed += [(RELEASES_LEVEL, "releases")] if request.HasField("from_release") else []
-    needed += [(LIFE_CYCLE_LEVEL, "deploys of single services")] if request.only_services else []
+    levels = [*levels_needed(app)]
+    levels += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
+    levels += [(TRASH_LEVEL, "renewals of anonymous volumes")] if request.renew_anonymous_volumes else []
+    levels += [(LAYER_LEVEL, "deploys with --force-recreate")] if request.force_recreate else []
+    levels += [(RELEASES_LEVEL, "releases")] if request.HasField("from_release") else []
+    levels += [(LIFE_CYCLE_LEVEL, "deploys of single services")] if request.only_services else []
     contents = {(file.kind, file.name): file.content for file in app.files}
     routes = (route for spec in app.services.values() for route in spec.http.routes)
-    newer = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
-    needed += [(MONITORING_LEVEL, what) for what in newer if what]
-    require_levels(cluster, operation, needed)
+    auth_features = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
+    levels += [(MONITORING_LEVEL, feature) for feature in auth_features if feature]
+    require_levels(cluster, operation, levels)
 
 
 def _read_selection(options: argparse.Namespace, region: str) -> tuple[Project, list[str]]:
-    """Returns the project, and the services that are named after the command."""
+    """Returns the project, and the services that the command line names."""
     names = [argument for argument in options.file if not is_file_name(argument)]
     try:
         project = read_project(options, region, names)
     except NoFile:
         return read_project(options, region), []  # this call reports the named file as missing
     if unknown := [name for name in names if name not in project.spec.services]:
-        known = ", ".join(sorted(project.spec.services))
-        raise CommandFailed("", f"there is no file or service {unknown[0]!r}; the services are {known}")
+        service_names = ", ".join(sorted(project.spec.services))
+        raise CommandFailed("", f"there is no file or service {unknown[0]!r}; the services are {service_names}")
     if names and (region or options.from_release is not None):
         raise CommandFailed("", "--regions and --from-release take the whole app; name no service", EXIT_USAGE)
     return project, names
@@ -334,20 +339,22 @@ def _change_lines(reply: control_pb2.PlanAppReply, colour: bool, *, with_values:
     for change in reply.changes:
         if change.action not in _MARKS:
             continue
-        mark, paint_with = _MARKS[change.action]
-        lines.append(output.paint(f"{mark} service {change.service}", paint_with, colour) + _extent(change))
+        mark, colour_name = _MARKS[change.action]
+        lines.append(
+            output.paint(f"{mark} service {change.service}", colour_name, colour) + _format_task_changes(change)
+        )
         lines.extend(f"      {reason}" for reason in (change.reasons if with_values else change.outline))
-    for sign, paint_with, kind, names in (
+    for sign, colour_name, kind, names in (
         ("+", "green", "network", reply.networks_created),
         ("-", "red", "network", reply.networks_removed),
         ("+", "green", "volume", reply.volumes_created),
         ("~", "yellow", "volume", reply.volumes_changed),
     ):
-        lines.extend(output.paint(f"{sign} {kind} {name}", paint_with, colour) for name in names)
+        lines.extend(output.paint(f"{sign} {kind} {name}", colour_name, colour) for name in names)
     return lines
 
 
-def _extent(change: control_pb2.ServiceChange) -> str:
+def _format_task_changes(change: control_pb2.ServiceChange) -> str:
     if change.action == control_pb2.ServiceChange.CREATE:
         return f": {humanize.plural(change.replicas_after, 'task')}"
     if change.action == control_pb2.ServiceChange.REMOVE:
@@ -366,8 +373,8 @@ def counts(reply: control_pb2.PlanAppReply) -> str:
     actions = [change.action for change in reply.changes]
     updated = actions.count(change.UPDATE) + actions.count(change.SCALE)
     parts = [
-        f"{number} {word}"
-        for number, word in (
+        f"{number} {label}"
+        for number, label in (
             (actions.count(change.CREATE), "to create"),
             (updated, "to update"),
             (actions.count(change.REMOVE), "to remove"),

@@ -15,7 +15,8 @@ from cli.printing import humanize, output
 from cli.targets import resolve
 from proto import control_pb2, doctor_pb2
 
-SECURITY = "security"  # always shown, but never affects the exit status: the distribution may have no fix
+# This check's findings are always shown, but never affect the exit status, since the distribution may have no fix.
+SECURITY = "security"
 FIREWALL = "packet filters"
 CONTEXTS = "contexts"
 HOSTS_MAX = 200
@@ -49,24 +50,24 @@ def examine(options: argparse.Namespace) -> int:
         message, _, advice = warning.partition("; ")
         level = doctor_pb2.FINDING_LEVEL_WARNING
         reply.findings.add(level=level, where="this machine", check=CONTEXTS, message=message, advice=advice)
-    return _say(reply, options)
+    return _report(reply, options)
 
 
 def _expiring_contexts(cluster: Cluster) -> list[str]:
     """Returns expiry warnings for this cluster's contexts on this machine."""
     try:
-        known = contexts.read(contexts.folder_of(os.environ))
+        saved_contexts = contexts.read(contexts.folder_of(os.environ))
         warnings = [
             (context, warning)
-            for context in known.known.values()
-            if (validity := expiry.of_context(known, context)) and (warning := validity.warning(context.name))
+            for context in saved_contexts.known.values()
+            if (validity := expiry.of_context(saved_contexts, context)) and (warning := validity.warning(context.name))
         ]
         if not warnings:
             return []
         if cluster.is_local:
             cluster_id = cluster.ask_local("doctor").Status(control_pb2.LocalStatusRequest()).cluster_id
         else:
-            cluster_id = known.find(cluster.target.context).cluster_id
+            cluster_id = saved_contexts.find(cluster.target.context).cluster_id
     except CommandFailed:
         return []
     return [warning for context, warning in warnings if context.cluster_id == cluster_id]
@@ -76,12 +77,13 @@ def check(options: argparse.Namespace) -> int:
     """Checks only this host, whether or not it is in a cluster."""
     if options.image and not getattr(options, "try"):
         raise CommandFailed("check", "--image needs --try", EXIT_USAGE)
-    reply = _check(host := connect_local(options))
+    host = connect_local(options)
+    reply = _check(host)
     if getattr(options, "try"):
-        from cli.commands.try_host import try_host  # `status` and `init` load this module too
+        from cli.commands.try_host import try_host  # imported late: `status` and `init` load this module too
 
         return try_host(options, host, reply)
-    return _say(reply, options, notes=True)
+    return _report(reply, options, notes=True)
 
 
 def warn_about_host(host: Cluster) -> None:
@@ -100,7 +102,7 @@ def _check(host: Cluster) -> doctor_pb2.DoctorReply:
     return host.ask_local("check this host").CheckHost(request)
 
 
-def _say(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: bool = False) -> int:
+def _report(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: bool = False) -> int:
     levels = (finding.level for finding in reply.findings if finding.check != SECURITY)
     worst = max(levels, default=doctor_pb2.FINDING_LEVEL_INFO)
     if options.output == "json":
@@ -112,34 +114,36 @@ def _say(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: b
     return EXIT_WARNINGS if worst == doctor_pb2.FINDING_LEVEL_WARNING else EXIT_OK
 
 
-def _print_findings(reply: doctor_pb2.DoctorReply, everything: bool, notes: bool) -> None:
+def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: bool) -> None:
     colours = output.colours(sys.stdout)
-    shown = [
+    findings = [
         finding
         for finding in reply.findings
-        if everything or notes or finding.level != doctor_pb2.FINDING_LEVEL_INFO or _is_always_shown(finding)
+        if show_all or show_notes or finding.level != doctor_pb2.FINDING_LEVEL_INFO or _is_always_shown(finding)
     ]
-    alike: Counter[tuple[int, str]] = Counter()
-    for finding, places in _group_findings(shown):
-        alike[finding.level, finding.check] += 1
-        if alike[finding.level, finding.check] > ALIKE_MAX and not everything:
+    counts: Counter[tuple[int, str]] = Counter()
+    for finding, places in _group_findings(findings):
+        counts[finding.level, finding.check] += 1
+        if counts[finding.level, finding.check] > ALIKE_MAX and not show_all:
             continue
-        word, colour = _LEVELS.get(finding.level, ("?", "dim"))
-        print(f"{output.paint(f'{word:<8}', colour, colours)} {places}: {finding.check}: {finding.message}")
+        label, colour = _LEVELS.get(finding.level, ("?", "dim"))
+        print(f"{output.paint(f'{label:<8}', colour, colours)} {places}: {finding.check}: {finding.message}")
         if finding.advice:
             print(f"         {output.paint('do: ' + finding.advice, 'cyan', colours)}")
-    for (_, name), count in alike.items():
-        if count > ALIKE_MAX and not everything:
+    for (_, name), count in counts.items():
+        if count > ALIKE_MAX and not show_all:
             print(f"{'':<8} {name}: and {count - ALIKE_MAX} more; --all shows them")
-    if everything:
+    if show_all:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
     answered = f"{humanize.plural(len(reply.hosts_answered), 'host')} answered"
-    levels = Counter(level for level, _ in alike.elements())  # an identical finding on several hosts counts once
-    broken = levels[doctor_pb2.FINDING_LEVEL_ERROR]
-    warnings = levels[doctor_pb2.FINDING_LEVEL_WARNING]
+    levels = Counter(level for level, _ in counts.elements())  # an identical finding on several hosts counts once
+    error_count = levels[doctor_pb2.FINDING_LEVEL_ERROR]
+    warning_count = levels[doctor_pb2.FINDING_LEVEL_WARNING]
     summary = (
-        "All is well" if not broken and not warnings else f"{broken} broken, {humanize.plural(warnings, 'warning')}"
+        "All is well"
+        if not error_count and not warning_count
+        else f"{error_count} broken, {humanize.plural(warning_count, 'warning')}"
     )
     names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
     print(f"{summary}: {answered}{', silent: ' + names if silent else ''}.")
@@ -154,16 +158,16 @@ def _is_always_shown(finding: doctor_pb2.Finding) -> bool:
 def _group_findings(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2.Finding, str]]:
     """Merges identical findings, and returns each with the names of the first few places that reported it."""
     places: dict[tuple[int, str, str, str], list[str]] = {}
-    first: dict[tuple[int, str, str, str], doctor_pb2.Finding] = {}
+    representatives: dict[tuple[int, str, str, str], doctor_pb2.Finding] = {}
     for finding in findings:
         key = (finding.level, finding.check, finding.message, finding.advice)
-        first.setdefault(key, finding)
+        representatives.setdefault(key, finding)
         places.setdefault(key, []).append(finding.where)
     merged = []
-    for group, representative in first.items():
+    for group, representative in representatives.items():
         names = places[group]
-        more = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
-        merged.append((representative, ", ".join(names[:PLACES_MAX]) + more))
+        suffix = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
+        merged.append((representative, ", ".join(names[:PLACES_MAX]) + suffix))
     return merged
 
 
@@ -189,8 +193,8 @@ def _print_hops(reply: doctor_pb2.TracePathReply) -> None:
     hop_width = max((len(hop.hop) for hop in reply.hops), default=0)
     place_width = max((len(hop.where) for hop in reply.hops), default=0)
     for hop in reply.hops:
-        word, colour = _OUTCOMES.get(hop.outcome, ("?", "dim"))
-        outcome = output.paint(f"{word:<5}", colour, colours)
+        label, colour = _OUTCOMES.get(hop.outcome, ("?", "dim"))
+        outcome = output.paint(f"{label:<5}", colour, colours)
         print(f"{outcome}  {hop.hop:<{hop_width}}  {hop.where:<{place_width}}  {hop.message}")
     print()
     print(output.paint(reply.verdict, "green" if reply.reached else "red", colours))

@@ -40,8 +40,8 @@ def drain(options: argparse.Namespace) -> int:
         return EXIT_OK
     live = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
     started_s = time.monotonic()
-    continues = f"The drain goes on; 'fairway host activate {node.meta.name}' stops it."
-    with waiting(cluster, f"drain {node.meta.name}", timeout_ms, continues) as wait:
+    interrupt_note = f"The drain goes on; 'fairway host activate {node.meta.name}' stops it."
+    with waiting(cluster, f"drain {node.meta.name}", timeout_ms, interrupt_note) as wait:
         try:
             wait.unfinished = f"tasks are left, and it continues: fairway ps --host {node.meta.name}"
             _wait_until_empty(cluster, node, wait.deadline_s, live)
@@ -50,8 +50,8 @@ def drain(options: argparse.Namespace) -> int:
             for app in sorted({service.app for service in reply.drained}):
                 wait.unfinished = f"replacements are not ready, and it continues: fairway ps {app}"
                 live = Live(live.stream)
-                of_app = [service for service in reply.drained if service.app == app]
-                _wait_for_successors(cluster, node, of_app, wait.deadline_s, live)
+                app_services = [service for service in reply.drained if service.app == app]
+                _wait_for_replacements(cluster, node, app_services, wait.deadline_s, live)
         except WaitedTooLong:
             live.give_up()
             raise
@@ -63,7 +63,7 @@ def drain(options: argparse.Namespace) -> int:
 
 
 def _wait_for_vote(wait: Wait, node: objects_pb2.Node, live: Live) -> None:
-    """Waits until the cluster can do without the vote of its only voter, and warns if that takes long."""
+    """Waits until the drained host is no longer the cluster's only voter. Warns if that takes too long."""
     name = node.meta.name
     request = control_pb2.GetClusterRequest(brief=True)
     until_s = time.monotonic() + VOTE_WAIT_S_MAX
@@ -83,31 +83,35 @@ def _wait_for_vote(wait: Wait, node: objects_pb2.Node, live: Live) -> None:
 
 def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, live: Live) -> None:
     request = control_pb2.ListTasksRequest(node=node.meta.id)
-    asked_at = time.monotonic()
+    reasons_fetched_s = time.monotonic()
     reasons = dict[str, list[str]]()
     for reply in watch_tasks(cluster, f"drain {node.meta.name}", request, until_s, REASONS_SECONDS):
         progress = drain_progress(reply, node, reasons)
-        if not progress.done and time.monotonic() - asked_at >= REASONS_SECONDS:
+        if not progress.done and time.monotonic() - reasons_fetched_s >= REASONS_SECONDS:
             reasons = _pending_reasons(cluster, reply.tasks)
-            asked_at = time.monotonic()
+            reasons_fetched_s = time.monotonic()
             progress = drain_progress(reply, node, reasons)
         live.show(progress)
         if progress.done:
             return
 
 
-def _wait_for_successors(
-    cluster: Cluster, node: objects_pb2.Node, of_app: Sequence[control_pb2.DrainedService], until_s: float, live: Live
+def _wait_for_replacements(
+    cluster: Cluster,
+    node: objects_pb2.Node,
+    app_services: Sequence[control_pb2.DrainedService],
+    until_s: float,
+    live: Live,
 ) -> None:
     """Waits for the replacements of one app's drained tasks.
 
     Raises WaitedTooLong on timeout, or CommandFailed if a task that had to stop first fails on its new host.
     """
     operation = f"drain {node.meta.name}"
-    request = control_pb2.ListTasksRequest(app=of_app[0].app, all=True)
+    request = control_pb2.ListTasksRequest(app=app_services[0].app, all=True)
     try:
         for reply in watch_tasks(cluster, operation, request, until_s, REASONS_SECONDS):
-            live.show(progress := Progress(tuple(successor_line(service, reply) for service in of_app)))
+            live.show(progress := Progress(tuple(successor_line(service, reply) for service in app_services)))
             if progress.failed:
                 line = next(line for line in progress.lines if line.mark == "failed")
                 message = f"the host is empty, but {line.name} fails elsewhere: {'; '.join(line.reasons)}"

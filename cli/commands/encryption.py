@@ -40,10 +40,10 @@ def change(options: argparse.Namespace) -> int:
 
 def rotate(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    before = _get(cluster, "replace the keys").state.sending
+    old_epoch = _get(cluster, "replace the keys").state.sending
 
     def done(reply: control_pb2.EncryptionReply) -> bool:
-        return reply.settled and reply.state.sending != before
+        return reply.settled and reply.state.sending != old_epoch
 
     return _update(options, "replace the keys", control_pb2.UpdateEncryptionRequest(rotate=True), done)
 
@@ -76,14 +76,14 @@ def _warn_of_clash(cluster: Cluster, operation: str) -> None:
 def _wait(
     cluster: Cluster,
     operation: str,
-    first: control_pb2.EncryptionReply,
+    first_reply: control_pb2.EncryptionReply,
     done: Callable[[control_pb2.EncryptionReply], bool],
     timeout_ms: int,
 ) -> control_pb2.EncryptionReply:
     """Polls until `done` accepts a reply, and returns that reply. Prints each new step to standard error."""
     last_summary = ""
     with waiting(cluster, operation, timeout_ms, "It continues; see: fairway network encryption status") as wait:
-        for reply in chain([first], wait.poll(lambda: _get(cluster, operation), POLL_SECONDS)):
+        for reply in chain([first_reply], wait.poll(lambda: _get(cluster, operation), POLL_SECONDS)):
             if done(reply):
                 break
             if reply.summary != last_summary:
@@ -104,9 +104,9 @@ def _show(options: argparse.Namespace, reply: control_pb2.EncryptionReply) -> No
         return
     state = reply.state
     now_unix_ms = time.time_ns() // 1_000_000
-    wanted = humanize.enum(objects_pb2.Encryption.DESCRIPTOR, reply.wanted)
+    desired_mode = humanize.enum(objects_pb2.Encryption.DESCRIPTOR, reply.wanted)
     rows = [
-        ("Wanted", wanted),
+        ("Wanted", desired_mode),
         ("Now", _sentence(reply.summary)),
         (
             "Keys",

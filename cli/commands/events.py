@@ -62,8 +62,8 @@ def events(options: argparse.Namespace) -> int:
 
 def render(event: objects_pb2.Event, colour: bool) -> str:
     """Formats an event, such as "2026-01-31T12:00:00.000+0000  task web.1 failed: exit status 3"."""
-    what = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
-    what += f" by {event.actor}" if event.actor else ""
-    text = f"{humanize.timestamp(event.unix_ms)}  {what}" + (f": {event.message}" if event.message else "")
+    summary = " ".join(filter(None, (event.kind, event.subject or event.subject_id, event.action)))
+    summary += f" by {event.actor}" if event.actor else ""
+    text = f"{humanize.timestamp(event.unix_ms)}  {summary}" + (f": {event.message}" if event.message else "")
     text = escape_controls(text).replace("\n", "\\n")  # a newline would let a message forge another event
     return output.paint(text, "yellow", colour) if event.warning else text

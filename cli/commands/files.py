@@ -19,7 +19,7 @@ from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 _SECRET = objects_pb2.FILE_KIND_SECRET
 _CONFIG = objects_pb2.FILE_KIND_CONFIG
 _KIND_NAMES = {_SECRET: "secret", _CONFIG: "config"}
-_KINDS = {word: kind for kind, word in _KIND_NAMES.items()}
+_KINDS = {name: kind for kind, name in _KIND_NAMES.items()}
 
 
 def rotate_secret(options: argparse.Namespace) -> int:
@@ -28,7 +28,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
     request = control_pb2.CreateFileRequest(
         kind=_SECRET,
         name=options.name,
-        content=_content(operation, options),
+        content=_read_content(operation, options),
         new_version=True,
         keep_services=options.keep_services,
     )
@@ -36,8 +36,8 @@ def rotate_secret(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).CreateFile(request)
     for warning in reply.warnings:
         output.warn(warning)
-    users = f"\nNew tasks with it: {', '.join(reply.services)}" if reply.services else ""
-    output.print_result(options, reply, f"{options.name} has version {reply.file.version}{users}")
+    services_note = f"\nNew tasks with it: {', '.join(reply.services)}" if reply.services else ""
+    output.print_result(options, reply, f"{options.name} has version {reply.file.version}{services_note}")
     if options.detach or options.keep_services:
         return EXIT_OK
     if "/" in options.name:
@@ -47,9 +47,9 @@ def rotate_secret(options: argparse.Namespace) -> int:
         by_app.setdefault(app, set()).add(service)
     for app, names in by_app.items():
         tasks = control_pb2.ListTasksRequest(app=app, all=True)
-        following = FollowedRollout(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
+        rollout = FollowedRollout(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
         live = Live(sys.stderr if options.output == "json" else sys.stdout)
-        if (code := following.follow(cluster, timeout_ms, live, f"Updated {app}")) != EXIT_OK:
+        if (code := rollout.follow(cluster, timeout_ms, live, f"Updated {app}")) != EXIT_OK:
             return code
     return EXIT_OK
 
@@ -63,13 +63,13 @@ def create(options: argparse.Namespace) -> int:
         if not name or not equals:
             raise CommandFailed(operation, f"--label {text!r} is not NAME=VALUE", EXIT_USAGE)
         labels[name] = value
-    content = _content(operation, options)
+    content = _read_content(operation, options)
     request = control_pb2.CreateFileRequest(kind=kind, name=options.name, content=content, labels=labels)
     reply = connect(options).ask(operation).CreateFile(request)
     return output.print_result(options, reply.file, f"{options.name} created")
 
 
-def _content(operation: str, options: argparse.Namespace) -> bytes:
+def _read_content(operation: str, options: argparse.Namespace) -> bytes:
     """Reads and validates the file's content. Also validates its name, which may have a tenant prefix."""
     file: str = options.file
     if problem := file_name_problem(options.name.rpartition("/")[2]):

@@ -44,18 +44,18 @@ def df(options: argparse.Namespace) -> int:
                 print()
                 now = time.time_ns() // 1_000_000
                 output.print_table(("KIND", "NAME", "SIZE", "UNUSED FOR", "KEPT BECAUSE"), item_rows(host.items, now))
-    return _say_silent(reply.silent)
+    return _warn_of_silent_hosts(reply.silent)
 
 
 def _disk_lines(host: garbage_pb2.HostSpace) -> list[str]:
     lines = []
     for disk in host.file_systems:
-        free = max(0, disk.size_bytes - disk.used_bytes)
-        held = ", ".join(disk.holds)
-        full = f", collected from {host.high_percent} %" if disk.used_percent >= host.high_percent else ""
+        free_bytes = max(0, disk.size_bytes - disk.used_bytes)
+        uses = ", ".join(disk.holds)
+        threshold_note = f", collected from {host.high_percent} %" if disk.used_percent >= host.high_percent else ""
         lines.append(
-            f"{host.node}: {disk.path} ({held}): {humanize.size(disk.used_bytes)} of {humanize.size(disk.size_bytes)} "
-            f"used ({disk.used_percent} %{full}), {humanize.size(free)} free"
+            f"{host.node}: {disk.path} ({uses}): {humanize.size(disk.used_bytes)} of {humanize.size(disk.size_bytes)} "
+            f"used ({disk.used_percent} %{threshold_note}), {humanize.size(free_bytes)} free"
         )
     return lines
 
@@ -101,23 +101,24 @@ def prune(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_items(reply.hosts)
         failed = any(host.failures for host in reply.hosts)
-        return _say_silent(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
-    word = "would free" if options.dry_run else "freed"
+        return _warn_of_silent_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
+    verb = "would free" if options.dry_run else "freed"
     failed = False
     for host in reply.hosts:
         for item in host.removed:
-            print(f"{host.node}: {word} {humanize.size(item.frees_bytes)}: {item.kind} {item.name}")
+            print(f"{host.node}: {verb} {humanize.size(item.frees_bytes)}: {item.kind} {item.name}")
         for failure in host.failures:
             failed = True
             print(f"{host.node}: {failure}", file=sys.stderr)
     total = sum(host.freed_bytes for host in reply.hosts)
-    print(f"{word.capitalize()} {humanize.size(total)} on {humanize.plural(len(reply.hosts), 'host')}")
-    return _say_silent(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
+    print(f"{verb.capitalize()} {humanize.size(total)} on {humanize.plural(len(reply.hosts), 'host')}")
+    return _warn_of_silent_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
 
 
-def _say_silent(silent: Iterable[str]) -> int:
+def _warn_of_silent_hosts(warnings: Iterable[str]) -> int:
+    """Prints a warning for each host that did not answer, and returns the exit status."""
     code = EXIT_OK
-    for warning in silent:
+    for warning in warnings:
         output.warn(warning)
         code = EXIT_FAILED
     return code

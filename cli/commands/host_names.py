@@ -1,4 +1,4 @@
-"""Checks that new hosts get the names that were asked for, and names of their own."""
+"""Checks that a new host gets the requested name, and that no other host has that name."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from proto.objects_pb2 import Node
 
 
 def require_name_applies(operation: str, name: str, nodes: Iterable[Node], node_id: str, replaced: str) -> None:
-    """Raises CommandFailed if the host would not have `name` afterwards.
+    """Raises CommandFailed if the host would not be called `name` after it is added.
 
-    `node_id` is the host's own if it is in a cluster. `replaced` is the name or id of the host whose place it takes.
+    `node_id` is the host's ID if it is in a cluster already. `replaced` is the name or ID of the host that it replaces.
     """
-    for node in nodes if name else ():
+    if not name:
+        return
+    for node in nodes:
         if node.meta.id == node_id and node.meta.name != name:
             raise CommandFailed(
                 operation,
@@ -24,7 +26,7 @@ def require_name_applies(operation: str, name: str, nodes: Iterable[Node], node_
             )
         if node.meta.name == name and replaced and node.meta.id.startswith(replaced):
             return
-    if name and replaced and replaced != name:
+    if replaced and replaced != name:
         problem = f"a host that replaces {replaced} takes its name, so it cannot be called {name}; leave out --name"
         raise CommandFailed(operation, problem, EXIT_USAGE)
 
@@ -38,14 +40,16 @@ def require_free_names(servers: Sequence[Server], nodes: Iterable[Node], given_n
         if not server.default_name:
             continue
         name = given_name or server.default_name
-        own_name = f"`fairway host add {server.given} --name NAME`"
+        command = f"`fairway host add {server.given} --name NAME`"
         if name in members:
             problem = (
-                f"the cluster has a host named {name} already. Give this server another name with {own_name}. If it is "
+                f"the cluster has a host named {name} already. Give this server another name with {command}. If it is "
                 f"that host after a reinstallation, run `fairway host add {server.given} --replace {name}`"
             )
-        elif (first := claimants.setdefault(name, server.given)) != server.given:
-            problem = f"it is called {name}, like {first}. Leave it out for now, and then add it with {own_name}"
+        elif (first_claimant := claimants.setdefault(name, server.given)) != server.given:
+            problem = (
+                f"it is called {name}, like {first_claimant}. Leave it out for now, and then add it with {command}"
+            )
         else:
             continue
         failures.append(CommandFailed(f"add {server.given}", problem))

@@ -41,7 +41,7 @@ def load(options: argparse.Namespace) -> int:
         return _load_from_containerd(options)
     warn_of_containerd_options(options)
     with open_archive(options.file) as file:
-        return _give(options, lambda: file_chunks(file), options.name, repeatable=file.seekable())
+        return _send_archive(options, lambda: file_chunks(file), options.name, repeatable=file.seekable())
 
 
 def push(options: argparse.Namespace) -> int:
@@ -60,14 +60,14 @@ def _load_from_containerd(options: argparse.Namespace) -> int:
     from cli.containerd_image import ContainerdImage  # imported late: it loads containerd's whole API
 
     with ContainerdImage(options.file, options.containerd, options.namespace) as image:
-        return _give(options, image.archive, options.name or image.name, repeatable=True)
+        return _send_archive(options, image.archive, options.name or image.name, repeatable=True)
 
 
-def _give(options: argparse.Namespace, archive: image_archives.Archive, name: str, *, repeatable: bool) -> int:
+def _send_archive(options: argparse.Namespace, archive: image_archives.Archive, name: str, *, repeatable: bool) -> int:
     """Sends an archive to the cluster."""
     operation = f"load the image {options.file}"
-    first = control_pb2.LoadImageRequest(name=name)
-    reply = image_archives.load(connect(options), operation, archive, first, repeatable=repeatable)
+    first_request = control_pb2.LoadImageRequest(name=name)
+    reply = image_archives.load(connect(options), operation, archive, first_request, repeatable=repeatable)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":
@@ -104,7 +104,7 @@ def ls(options: argparse.Namespace) -> int:
     )
     images = sorted(reply.images, key=lambda image: (image.meta.name, image.meta.tenant, image.app))
     wide = options.output == "wide"
-    of_apps = any(image.app for image in images)
+    has_app_column = any(image.app for image in images)
 
     def row(image: objects_pb2.Image) -> list[str]:
         digest = image.manifest_digest
@@ -114,10 +114,10 @@ def ls(options: argparse.Namespace) -> int:
             humanize.size(image.size_bytes),
             f"{len(image.node_ids)}/{reply.node_count}",
             *([f"{image.operating_system}/{image.architecture}", image.meta.id] if wide else []),
-            *[image.app or "-"] * of_apps,
+            *[image.app or "-"] * has_app_column,
         ]
 
-    headings = ["IMAGE", "DIGEST", "SIZE", "HOSTS", *(["PLATFORM", "ID"] if wide else []), *["APP"] * of_apps]
+    headings = ["IMAGE", "DIGEST", "SIZE", "HOSTS", *(["PLATFORM", "ID"] if wide else []), *["APP"] * has_app_column]
     return output.print_list(options, images, lambda image: image.meta.name, headings, row, output.tenant_of)
 
 
@@ -138,14 +138,14 @@ def rm(options: argparse.Namespace) -> int:
 def inspect(options: argparse.Namespace) -> int:
     request = control_pb2.InspectImageRequest(image=options.image)
     reply = connect(options).read(f"inspect the image {options.image}").InspectImage(request)
-    manifest = _document(reply.manifest)
-    config = _document(reply.config)
+    manifest = _parse_json(reply.manifest)
+    config = _parse_json(reply.config)
     if options.output == "json":
-        plain = output.plain(reply)
-        plain.update(manifest=manifest, config=config)
-        output.print_json(plain)
+        fields = output.plain(reply)
+        fields.update(manifest=manifest, config=config)
+        output.print_json(fields)
         return EXIT_OK
-    print_details(_facts(reply, config), 13)
+    print_details(_detail_rows(reply, config), 13)
     layers = manifest.get("layers") or []
     if layers:
         print()
@@ -154,12 +154,12 @@ def inspect(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _document(data: bytes) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(data) if data else {}
-    return found
+def _parse_json(data: bytes) -> dict[str, Any]:
+    document: dict[str, Any] = json.loads(data) if data else {}
+    return document
 
 
-def _facts(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _detail_rows(reply: control_pb2.InspectImageReply, config: dict[str, Any]) -> Iterator[tuple[str, str]]:
     image = reply.image
     run_config = config.get("config") or {}
     yield "Image", image.meta.name
@@ -205,7 +205,7 @@ def prune(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_json(output.plain(reply))
         return EXIT_OK
-    word = "Would remove" if options.dry_run else "Removed"
-    print("".join(f"{word} {name}\n" for name in reply.removed), end="")
+    verb = "Would remove" if options.dry_run else "Removed"
+    print("".join(f"{verb} {name}\n" for name in reply.removed), end="")
     print(f"{humanize.plural(len(reply.removed), 'image')}, {humanize.size(reply.size_bytes)} on every host")
     return EXIT_OK

@@ -16,7 +16,7 @@ from spec.stored import STORED_BY_NAME
 
 CLUSTER = "cluster"
 KINDS = tuple(kind for kind in STORED_BY_NAME if kind != CLUSTER)
-_KIND_OF = {row.noun: row.word for row in STORED_BY_NAME.values()}
+_KIND_BY_NOUN = {row.noun: row.word for row in STORED_BY_NAME.values()}
 
 
 def inspect(options: argparse.Namespace) -> int:
@@ -24,7 +24,7 @@ def inspect(options: argparse.Namespace) -> int:
     kind = options.kind
     names = options.names
     if names:  # a single argument such as `host` is an object's name, not a kind
-        kind = _KIND_OF.get(kind, kind)
+        kind = _KIND_BY_NOUN.get(kind, kind)
     if kind == CLUSTER:
         return print_found([fetch(cluster, kind, name) for name in names or [""]], options.output)
     if kind in KINDS and names:
@@ -35,7 +35,7 @@ def inspect(options: argparse.Namespace) -> int:
 
 
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
-    """Fetches the objects with this kind and name. Raises CommandFailed.
+    """Fetches the objects with this kind and name. Raises CommandFailed if the call fails.
 
     For kinds such as volumes, networks, policies and registries, an empty name fetches all of them.
     """
@@ -56,17 +56,18 @@ def _inspect_any_kind(cluster: Cluster, name: str) -> control_pb2.InspectReply:
     raise CommandFailed(f"inspect {name}", f"nothing has this name; the kinds are {', '.join(INSPECTED)}")
 
 
-def print_found(replies: Sequence[control_pb2.InspectReply], form: str) -> int:
-    found = [
+def print_found(replies: Sequence[control_pb2.InspectReply], output_format: str) -> int:
+    """Prints the objects in the replies, as JSON or as indented text."""
+    items = [
         output.plain(item)
         for reply in replies
         for field, _ in reply.ListFields()
         for item in getattr(reply, field.name)
     ]
-    if form == "json":
-        output.print_json(found)
+    if output_format == "json":
+        output.print_json(items)
         return EXIT_OK
-    print("\n\n".join("\n".join(lines(item)) for item in found))
+    print("\n\n".join("\n".join(lines(item)) for item in items))
     return EXIT_OK
 
 

@@ -60,10 +60,10 @@ def trigger(options: argparse.Namespace) -> int:
     if options.detach:
         return EXIT_OK
     live = Live(sys.stderr if as_json else sys.stdout)
-    watched = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
-    continues = f"The run continues; see: fairway show {name}"
-    with waiting(cluster, operation, timeout_ms, continues, on_timeout=live.give_up) as wait:
-        for listing in watch_tasks(cluster, operation, watched, wait.deadline_s, LOOK_AGAIN_S):
+    tasks_request = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
+    interrupt_note = f"The run continues; see: fairway show {name}"
+    with waiting(cluster, operation, timeout_ms, interrupt_note, on_timeout=live.give_up) as wait:
+        for listing in watch_tasks(cluster, operation, tasks_request, wait.deadline_s, LOOK_AGAIN_S):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
@@ -101,10 +101,11 @@ def run(options: argparse.Namespace) -> int:
     if command:
         request.command.values.extend(command)
     is_service = _is_service(cluster, options.target)
-    slot = _SLOT.fullmatch(options.target)
-    if not is_service and slot and (is_service := _is_service(cluster, slot["service"])):
+    slot_match = _SLOT.fullmatch(options.target)
+    if not is_service and slot_match and (is_service := _is_service(cluster, slot_match["service"])):
         require_level(cluster, operation, SLOT_RUNS_LEVEL, "runs on the volumes of one task")
-        request.service, request.slot = slot["service"], int(slot["slot"])
+        request.service = slot_match["service"]
+        request.slot = int(slot_match["slot"])
     if is_service:
         if request.HasField("entrypoint"):
             require_level(cluster, operation, ORDER_LEVEL, "runs with another entrypoint")
@@ -117,7 +118,7 @@ def run(options: argparse.Namespace) -> int:
     else:
         app = f"{APP_PREFIX}{secrets.token_hex(4)}"
         service = IMAGE_SERVICE
-        options.about = "image/"
+        options.about = "image/"  # the object whose rights auth/refusals.py checks if the command is refused
         revision = _run_image(cluster, operation, app, request)
     if options.detach:
         print(f"{app}/{service}")
@@ -152,12 +153,12 @@ def _is_service(cluster: Cluster, target: str) -> bool:
         return False
     request = control_pb2.ListServicesRequest(service=target)
     try:
-        found = cluster.read(f"find {target}").ListServices(request)
+        reply = cluster.read(f"find {target}").ListServices(request)
     except CommandFailed as failure:
         if failure.exit_code != EXIT_FAILED:
             raise
         return False
-    return bool(found.services)
+    return bool(reply.services)
 
 
 def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.RunOnceRequest) -> int:
@@ -187,10 +188,10 @@ def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.
         if failure.exit_code == EXIT_FAILED:  # there is no such image, or its registry does not answer
             raise CommandFailed(operation, str(failure), EXIT_NOT_STARTED) from failure
         raise
-    deploy = control_pb2.DeployAppRequest(request_id=request.request_id)
-    deploy.app.name = app
-    deploy.app.services[IMAGE_SERVICE].CopyFrom(spec)
-    reply = cluster.ask(operation, repeatable=True).DeployApp(deploy)
+    deploy_request = control_pb2.DeployAppRequest(request_id=request.request_id)
+    deploy_request.app.name = app
+    deploy_request.app.services[IMAGE_SERVICE].CopyFrom(spec)
+    reply = cluster.ask(operation, repeatable=True).DeployApp(deploy_request)
     for warning in reply.plan.warnings:
         output.warn(warning)
     return reply.revision

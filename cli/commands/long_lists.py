@@ -40,6 +40,6 @@ def wants_summary(options: argparse.Namespace, row_count: int) -> bool:
     return is_table and row_count > TERMINAL_ROWS_MAX and sys.stdout.isatty()
 
 
-def format_counts(kinds: Iterable[str]) -> str:
+def format_counts(values: Iterable[str]) -> str:
     """Formats how often each value occurs, such as "48 running, 2 pending"."""
-    return ", ".join(f"{count} {kind}" for kind, count in Counter(kinds).most_common())
+    return ", ".join(f"{count} {value}" for value, count in Counter(values).most_common())

@@ -36,16 +36,17 @@ def run(options: argparse.Namespace) -> int:
     if options.package is not None:
         return install(connect(options, all_tenants=True), request.spec, options, follow)
     if options.sha256 is not None or options.allow_downgrade:
-        _refuse(["--sha256 and --allow-downgrade belong to --upgrade-fairway"])
-    request.script = _script(request.spec)
+        _raise_if_problems(["--sha256 and --allow-downgrade belong to --upgrade-fairway"])
+    request.script = _read_script(request.spec)
     return start(connect(options, all_tenants=True), request, options)
 
 
 def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, options: argparse.Namespace) -> int:
     """Starts a run and follows its progress, honouring the `dry_run`, `detach` and `output` options."""
-    _refuse(rules.run_problems(request.spec, request.script))
+    _raise_if_problems(rules.run_problems(request.spec, request.script))
     require_levels(cluster, "start maintenance", rules.needed_levels(request.spec))
-    request.dry_run, request.request_id = options.dry_run, uuid.uuid4().hex
+    request.dry_run = options.dry_run
+    request.request_id = uuid.uuid4().hex
     reply = cluster.ask("start maintenance", repeatable=True).StartMaintenance(request)
     if not reply.HasField("run"):
         if options.output == "json":
@@ -67,36 +68,37 @@ def start(cluster: Cluster, request: maintenance.StartMaintenanceRequest, option
 def follow(
     cluster: Cluster,
     options: argparse.Namespace,
-    started: Maintenance,
-    said: str,
+    started_run: Maintenance,
+    heading: str,
     retry: Retry = lambda _run: None,
 ) -> int:
     """Shows a run until it ends or pauses, and returns the exit status. `retry` may resume the run, once."""
     stream = sys.stderr if options.output == "json" else sys.stdout
-    name = started.meta.name
-    print(said, file=stream, flush=True)
+    name = started_run.meta.name
+    print(heading, file=stream, flush=True)
     with waiting(cluster, name, None, f"The run continues; 'fairway maintenance pause {name}' pauses it.") as wait:
-        last = progress.follow(wait, started, stream)
-        if (resumed := retry(last)) is not None:
-            last = progress.follow(wait, resumed, stream)
-    output.print_result(options, last, _summary(cluster, last))
-    for host in rules.hosts_in(last, MaintenanceHost.STATE_DONE):
+        final_run = progress.follow(wait, started_run, stream)
+        if (resumed_run := retry(final_run)) is not None:
+            final_run = progress.follow(wait, resumed_run, stream)
+    output.print_result(options, final_run, _summary(cluster, final_run))
+    for host in rules.hosts_in(final_run, MaintenanceHost.STATE_DONE):
         if host.warning:
             output.warn(f"{host.name}: {host.warning}")
-    if last.state == Maintenance.STATE_PAUSED:
+    if final_run.state == Maintenance.STATE_PAUSED:
         return EXIT_PAUSED
-    succeeded = last.state == Maintenance.STATE_DONE and not any(host.failure for host in last.hosts)
+    succeeded = final_run.state == Maintenance.STATE_DONE and not any(host.failure for host in final_run.hosts)
     return EXIT_OK if succeeded else EXIT_FAILED
 
 
-def _summary(cluster: Cluster, found: Maintenance) -> str:
-    name = found.meta.name
-    if rules.has_ended(found):
-        return f"{name} ended after {humanize.age(found.meta.created_unix_ms, found.ended_unix_ms)}: {found.message}"
-    message = found.message or progress.progress_text(found, time.time_ns() // 1_000_000)
-    lines = [f"{name} is {progress.state_text(found)}: {message}"]
-    if found.state == Maintenance.STATE_PAUSED:
-        lines += advice(cluster, found)
+def _summary(cluster: Cluster, current_run: Maintenance) -> str:
+    name = current_run.meta.name
+    if rules.has_ended(current_run):
+        duration = humanize.age(current_run.meta.created_unix_ms, current_run.ended_unix_ms)
+        return f"{name} ended after {duration}: {current_run.message}"
+    message = current_run.message or progress.progress_text(current_run, time.time_ns() // 1_000_000)
+    lines = [f"{name} is {progress.state_text(current_run)}: {message}"]
+    if current_run.state == Maintenance.STATE_PAUSED:
+        lines += advice(cluster, current_run)
     return "\n".join(lines)
 
 
@@ -104,7 +106,7 @@ def ls(options: argparse.Namespace) -> int:
     now = time.time_ns() // 1_000_000
     return output.print_list(
         options,
-        _runs(connect(options, all_tenants=True), ""),
+        _list_runs(connect(options, all_tenants=True), ""),
         lambda run: run.meta.name,
         ["RUN", "STATE", "DONE", "AGE", "STARTED BY", "ACTION"],
         lambda run: [
@@ -120,32 +122,37 @@ def ls(options: argparse.Namespace) -> int:
 
 def show(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    found = _find(cluster, options.run_name)
-    heading = f"{found.meta.name}, started by {found.started_by}: {rules.work_text(found.spec)}"
+    current_run = _find_run(cluster, options.run_name)
+    heading = f"{current_run.meta.name}, started by {current_run.started_by}: {rules.work_text(current_run.spec)}"
     if options.follow:
-        return follow(cluster, options, found, heading)
-    rows = [progress.host_row(host, time.time_ns() // 1_000_000) for host in found.hosts]
+        return follow(cluster, options, current_run, heading)
+    rows = [progress.host_row(host, time.time_ns() // 1_000_000) for host in current_run.hosts]
     return output.print_result(
-        options, found, "\n".join([heading, *output.table(progress.HEADINGS, rows), _summary(cluster, found)])
+        options,
+        current_run,
+        "\n".join([heading, *output.table(progress.HEADINGS, rows), _summary(cluster, current_run)]),
     )
 
 
 def logs(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    found = _find(cluster, options.run_name)
-    names = {host.name for host in found.hosts}
+    current_run = _find_run(cluster, options.run_name)
+    names = {host.name for host in current_run.hosts}
     if unknown := sorted(set(options.host) - names):
-        raise CommandFailed("maintenance logs", f"{found.meta.name} has no host {unknown[0]!r}")
+        raise CommandFailed("maintenance logs", f"{current_run.meta.name} has no host {unknown[0]!r}")
     names = set(options.host) or names
-    outputs = progress.Outputs(cluster, found)
+    outputs = progress.Outputs(cluster, current_run)
     code = EXIT_OK
-    for latest in progress.watch(Wait(cluster), found) if options.follow else ():
-        found = latest
-        for line in outputs.available_lines([host for host in found.hosts if host.name in names]):
+    updates = progress.watch(Wait(cluster), current_run) if options.follow else ()
+    for latest in updates:
+        current_run = latest
+        for line in outputs.available_lines([host for host in current_run.hosts if host.name in names]):
             print(line, flush=True)
-    for host in found.hosts:
+    for host in current_run.hosts:
+        if host.name not in names:
+            continue
         try:
-            for line in outputs.new_lines(host, to_the_end=True) if host.name in names else ():
+            for line in outputs.new_lines(host, to_the_end=True):
                 print(line)
         except CommandFailed as failure:
             output.warn(str(failure))
@@ -154,41 +161,45 @@ def logs(options: argparse.Namespace) -> int:
 
 
 def pause(options: argparse.Namespace) -> int:
-    changed = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_PAUSE)
-    return output.print_result(options, changed, f"Paused {changed.meta.name}. Hosts that are in progress finish.")
+    updated_run = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_PAUSE)
+    return output.print_result(
+        options, updated_run, f"Paused {updated_run.meta.name}. Hosts that are in progress finish."
+    )
 
 
 def resume(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
-    message = f"Resumed {changed.meta.name}."
+    updated_run = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
+    message = f"Resumed {updated_run.meta.name}."
     return (
-        output.print_result(options, changed, message) if options.detach else follow(cluster, options, changed, message)
+        output.print_result(options, updated_run, message)
+        if options.detach
+        else follow(cluster, options, updated_run, message)
     )
 
 
 def skip(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    changed = _steer(cluster, options, SteerMaintenanceRequest.VERB_SKIP, options.node)
-    return output.print_result(options, changed, f"Skipped {options.node}. {_summary(cluster, changed)}")
+    updated_run = _steer(cluster, options, SteerMaintenanceRequest.VERB_SKIP, options.node)
+    return output.print_result(options, updated_run, f"Skipped {options.node}. {_summary(cluster, updated_run)}")
 
 
 def abort(options: argparse.Namespace) -> int:
-    changed = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_ABORT)
-    return output.print_result(options, changed, f"Aborted {changed.meta.name} and removed its cordons.")
+    updated_run = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_ABORT)
+    return output.print_result(options, updated_run, f"Aborted {updated_run.meta.name} and removed its cordons.")
 
 
 def schedule_set(options: argparse.Namespace) -> int:
     request = maintenance.SetScheduleRequest()
     read_options(rules.SCHEDULE, options, request.schedule)
-    request.schedule.sealed_script = _script(request.schedule.spec)
-    _refuse(rules.schedule_problems(request.schedule))
+    request.schedule.sealed_script = _read_script(request.schedule.spec)
+    _raise_if_problems(rules.schedule_problems(request.schedule))
     cluster = connect(options, all_tenants=True)
     operation = f"set schedule {options.name}"
     spec = request.schedule.spec
     require_levels(cluster, operation, rules.needed_levels(spec))
     reply = cluster.ask(operation).SetSchedule(request)
-    lines = [f"The next window of {options.name} opens {_next(reply.schedule)}."]
+    lines = [f"The next window of {options.name} opens {_format_next_window(reply.schedule)}."]
     if options.output == "json":
         warn_of_forecast(reply.hosts, spec)
     elif reply.hosts:  # an older cluster sends none
@@ -207,7 +218,7 @@ def schedule_ls(options: argparse.Namespace) -> int:
         lambda schedule: [
             schedule.meta.name,
             "; ".join(schedule.windows),
-            _next(schedule),
+            _format_next_window(schedule),
             schedule.last_result or "-",
             rules.work_text(schedule.spec),
         ],
@@ -221,7 +232,7 @@ def schedule_rm(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _next(schedule: maintenance.MaintenanceSchedule) -> str:
+def _format_next_window(schedule: maintenance.MaintenanceSchedule) -> str:
     try:
         calendar = Calendar((), schedule.time_zone)
     except ValueError:  # this machine does not know the time zone
@@ -230,13 +241,13 @@ def _next(schedule: maintenance.MaintenanceSchedule) -> str:
 
 
 def read_options(table: Table, options: argparse.Namespace, message: Message) -> None:
-    given = {field.key: getattr(options, field.key.replace("-", "_")) for field in table.fields}
+    values = {field.key: getattr(options, field.key.replace("-", "_")) for field in table.fields}
     findings = Diagnostics()
-    table.read({key: value for key, value in given.items() if value}, message, KeyPath(findings))
-    _refuse([f"--{problem}" for problem in findings.problems])
+    table.read({key: value for key, value in values.items() if value}, message, KeyPath(findings))
+    _raise_if_problems([f"--{problem}" for problem in findings.problems])
 
 
-def _script(spec: maintenance.MaintenanceSpec) -> bytes:
+def _read_script(spec: maintenance.MaintenanceSpec) -> bytes:
     """Reads the script as UTF-8 with Unix line endings, and reduces its path in `spec` to the file name."""
     if not spec.script_name:
         return b""
@@ -248,30 +259,31 @@ def _script(spec: maintenance.MaintenanceSpec) -> bytes:
         raise CommandFailed(f"read {path}", getattr(error, "strerror", "") or str(error)) from error
 
 
-def _refuse(problems: Sequence[str]) -> None:
+def _raise_if_problems(problems: Sequence[str]) -> None:
     if problems:
         raise CommandFailed("maintenance", "; ".join(problems), EXIT_USAGE)
 
 
-def _runs(cluster: Cluster, name: str) -> list[Maintenance]:
+def _list_runs(cluster: Cluster, name: str) -> list[Maintenance]:
     return sorted(fetch(cluster, "maintenance", name).maintenances, key=lambda run: run.number)
 
 
-def _find(cluster: Cluster, name: str) -> Maintenance:
-    runs = _runs(cluster, f"run-{name}" if name.isdecimal() else name)
+def _find_run(cluster: Cluster, name: str) -> Maintenance:
+    """Returns the named run. Without a name, returns the only open run, or else the latest one."""
+    runs = _list_runs(cluster, f"run-{name}" if name.isdecimal() else name)
     candidates = [run for run in runs if not rules.has_ended(run)] or runs[-1:]
     if not candidates:
         raise CommandFailed("maintenance", "there has been no run; start one with 'fairway maintenance run'")
     if len(candidates) > 1:
-        _refuse([f"several runs are open; name one of {', '.join(run.meta.name for run in candidates)}"])
+        _raise_if_problems([f"several runs are open; name one of {', '.join(run.meta.name for run in candidates)}"])
     return candidates[0]
 
 
 def _steer(
     cluster: Cluster, options: argparse.Namespace, verb: SteerMaintenanceRequest.Verb.ValueType, host: str = ""
 ) -> Maintenance:
-    found = _find(cluster, options.run_name)
-    request = SteerMaintenanceRequest(run=found.meta.id, verb=verb, host=host)
-    skip_newer_hosts(cluster, found, request)
+    current_run = _find_run(cluster, options.run_name)
+    request = SteerMaintenanceRequest(run=current_run.meta.id, verb=verb, host=host)
+    skip_newer_hosts(cluster, current_run, request)
     operation = f"maintenance {humanize.enum(SteerMaintenanceRequest.Verb.DESCRIPTOR, verb)}"
     return cluster.ask(operation).SteerMaintenance(request).run

@@ -19,7 +19,7 @@ from proto.rules.addresses import API_NAME, host_port_text
 from proto.rules.scraping import CLUSTER_WIDE, HOSTS_PATH, METRICS_NAME, SERVICES_PATH
 
 FOLDER = "/etc/prometheus/fairway"
-_SHIPPED = {"rules": "rules.yaml", "dashboard": "dashboard.json"}
+_BUNDLED_FILES = {"rules": "rules.yaml", "dashboard": "dashboard.json"}
 
 
 def metrics(options: argparse.Namespace) -> int:
@@ -34,7 +34,7 @@ def metrics(options: argparse.Namespace) -> int:
         if not text:
             raise CommandFailed("read the CA", "the cluster has no leader at the moment; try again")
     elif options.print:
-        text = Path(prometheus.__file__).with_name(_SHIPPED[options.print]).read_text("utf-8")
+        text = Path(prometheus.__file__).with_name(_BUNDLED_FILES[options.print]).read_text("utf-8")
     else:
         text = connect(options).read("read metrics").ReadMetrics(doctor_pb2.ReadMetricsRequest(node=options.node)).text
     print(text, end="")
@@ -45,14 +45,14 @@ def _configuration(options: argparse.Namespace) -> str:
     operation = "print the Prometheus configuration"
     reply = connect(options).read(operation).GetCluster(control_pb2.GetClusterRequest())
     nodes = sorted(reply.nodes, key=lambda node: node.meta.name)
-    serving = [node for node in nodes if node.description.metrics_port.number]
-    voters = [node for node in serving if node.role == objects.NODE_ROLE_VOTER]
-    why = "runs a release before 0.6, or its [metrics] port is 0 or taken; see `fairway doctor`"
+    metrics_nodes = [node for node in nodes if node.description.metrics_port.number]
+    voters = [node for node in metrics_nodes if node.role == objects.NODE_ROLE_VOTER]
+    explanation = "runs a release before 0.6, or its [metrics] port is 0 or taken; see `fairway doctor`"
     if not voters:
-        raise CommandFailed(operation, f"no voter serves metrics: each {why}")
-    if others := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
-        more = f" (and {len(others) - 1} more)" if others[1:] else ""
-        output.warn(f"host {others[0]}{more} serves no metrics: it {why}")
+        raise CommandFailed(operation, f"no voter serves metrics: each {explanation}")
+    if unscraped := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
+        suffix = f" (and {len(unscraped) - 1} more)" if unscraped[1:] else ""
+        output.warn(f"host {unscraped[0]}{suffix} serves no metrics: it {explanation}")
     addresses = [host_port_text(node.address, node.description.metrics_port.number) for node in voters]
     return configuration(reply.cluster.meta.name, addresses, PurePosixPath(options.folder or FOLDER))
 

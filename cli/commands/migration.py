@@ -25,13 +25,17 @@ COMPOSE_FILE = "compose.yaml"
 
 def swarm(options: argparse.Namespace) -> int:
     operation = "import the Swarm"
-    found = swarm_services.Swarm.read(Docker(options.docker_host, operation))
-    if found is None:
+    swarm_state = swarm_services.Swarm.read(Docker(options.docker_host, operation))
+    if swarm_state is None:
         raise CommandFailed(
             operation, "this host is not a Swarm manager; run this command on one (`docker node ls` lists them)"
         )
     return _write(
-        options, operation, swarm_services.apps_of(found, options.digests), options.stacks, found.info["Name"]
+        options,
+        operation,
+        swarm_services.apps_of(swarm_state, options.digests),
+        options.stacks,
+        swarm_state.info["Name"],
     )
 
 
@@ -41,31 +45,32 @@ def compose(options: argparse.Namespace) -> int:
     return _write(options, operation, containers.apps_of(host, options.digests), options.projects, host.name)
 
 
-def _write(options: argparse.Namespace, operation: str, apps: list[App], wanted: Sequence[str], where: str) -> int:
-    known = {app.name: app for app in apps}
-    for name in wanted:
-        if name_of(name) not in known:
+def _write(options: argparse.Namespace, operation: str, apps: list[App], names: Sequence[str], host_name: str) -> int:
+    apps_by_name = {app.name: app for app in apps}
+    for name in names:
+        if name_of(name) not in apps_by_name:
             raise CommandFailed(
-                operation, f"there is no {name} on {where}; there is {', '.join(known) or 'nothing that runs'}"
+                operation,
+                f"there is no {name} on {host_name}; there is {', '.join(apps_by_name) or 'nothing that runs'}",
             )
-    chosen = [known[name_of(name)] for name in dict.fromkeys(wanted)] if wanted else apps
-    if not chosen:
-        raise CommandFailed(operation, f"found nothing to import on {where}")
-    contents = {app.name: _files(app, where, options.with_secrets) for app in chosen}
+    selected_apps = [apps_by_name[name_of(name)] for name in dict.fromkeys(names)] if names else apps
+    if not selected_apps:
+        raise CommandFailed(operation, f"found nothing to import on {host_name}")
+    contents = {app.name: _files(app, host_name, options.with_secrets) for app in selected_apps}
     folder = Path(options.to)
     if not options.force:
         existing = [
             folder / app / name for app, files in contents.items() for name in files if (folder / app / name).exists()
         ]
         if existing:
-            more = f" and {humanize.plural(len(existing) - 1, 'other file')}" if len(existing) > 1 else ""
+            suffix = f" and {humanize.plural(len(existing) - 1, 'other file')}" if len(existing) > 1 else ""
             raise CommandFailed(
                 operation,
-                f"{existing[0]}{more} would be overwritten; use --force to allow this, or --to for another folder",
+                f"{existing[0]}{suffix} would be overwritten; use --force to allow this, or --to for another folder",
             )
     rows = []
     report = []
-    for app in chosen:
+    for app in selected_apps:
         app_folder = folder / app.name
         try:
             _save(app_folder, contents[app.name])
@@ -84,11 +89,11 @@ def _write(options: argparse.Namespace, operation: str, apps: list[App], wanted:
     return EXIT_OK
 
 
-def _files(app: App, where: str, with_secrets: bool) -> dict[str, tuple[bytes, int]]:
+def _files(app: App, host_name: str, with_secrets: bool) -> dict[str, tuple[bytes, int]]:
     """Returns the content and mode of each file to write, keyed by file name."""
     files = {name: (content, 0o644) for name, content in app.files.items()}
     files[COMPOSE_FILE] = text_of(app).encode(), 0o644
-    files[move_plan.FILE] = move_plan.page(app, where, not with_secrets).encode(), 0o644
+    files[move_plan.FILE] = move_plan.page(app, host_name, not with_secrets).encode(), 0o644
     if app.variables and with_secrets:
         files[".env"] = dotenv(app.variables).encode(), 0o600
     return files
@@ -96,7 +101,8 @@ def _files(app: App, where: str, with_secrets: bool) -> dict[str, tuple[bytes, i
 
 def _save(folder: Path, files: dict[str, tuple[bytes, int]]) -> None:
     durable.make_folder(folder)
-    os.umask(umask := os.umask(0o077))
+    umask = os.umask(0o077)  # the umask can only be read by setting it
+    os.umask(umask)
     for name, (content, mode) in files.items():
         durable.write(folder / name, content, mode & ~umask)
 
@@ -109,5 +115,5 @@ def _check(app: App, folder: Path) -> None:
     text = text_of(replace(app, configs=configs))
     try:
         project.parse(text, COMPOSE_FILE, folder, app.variables)
-    except ComposeRefused as refused:
-        output.warn(f"{folder / COMPOSE_FILE} needs a change before it can be deployed: {refused}")
+    except ComposeRefused as error:
+        output.warn(f"{folder / COMPOSE_FILE} needs a change before it can be deployed: {error}")

@@ -25,7 +25,7 @@ def ls(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     nodes = all_nodes(cluster, "list hosts")
     if not options.quiet and options.output != "json":
-        _name_problems(cluster, nodes)
+        _add_problem_names(cluster, nodes)
     if wants_summary(options, len(nodes)):
         summarise_nodes(nodes)
     elif options.quiet:
@@ -37,13 +37,15 @@ def ls(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _name_problems(cluster: Cluster, nodes: Sequence[control_pb2.NodeView]) -> None:
+def _add_problem_names(cluster: Cluster, nodes: Sequence[control_pb2.NodeView]) -> None:
     """Adds the name of a node's worst problem to its message, if that is empty or only says it is unreachable."""
     by_id = {view.node.meta.id: view.node for view in nodes}
-    known = problems_if_known(cluster)
-    for problem in known.problems if known is not None else ():
-        if (node := by_id.get(problem.subject_id)) is not None and (own := _message(node)) in ("", UNREACHABLE):
-            node.state_message = "; ".join(filter(None, (own, problem.name, f"see: fairway why {node.meta.name}")))
+    problem_report = problems_if_known(cluster)
+    if problem_report is None:
+        return
+    for problem in problem_report.problems:
+        if (node := by_id.get(problem.subject_id)) is not None and (message := _message(node)) in ("", UNREACHABLE):
+            node.state_message = "; ".join(filter(None, (message, problem.name, f"see: fairway why {node.meta.name}")))
 
 
 def all_nodes(cluster: Cluster, operation: str) -> list[control_pb2.NodeView]:
@@ -59,8 +61,8 @@ def summarise_nodes(nodes: list[control_pb2.NodeView]) -> None:
     notable = [view for view in nodes if view.node.voter or format_state(view.node) != "ready" or _message(view.node)]
     notable.sort(key=lambda view: not view.node.voter)
     print_nodes(notable[:SUMMARY_ROWS_MAX], wide=False)
-    more = f"{len(notable) - SUMMARY_ROWS_MAX} more hosts need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
-    print(f"\n{more}To list all hosts: fairway host ls -o wide")
+    overflow_note = f"{len(notable) - SUMMARY_ROWS_MAX} more hosts need attention. " * (len(notable) > SUMMARY_ROWS_MAX)
+    print(f"\n{overflow_note}To list all hosts: fairway host ls -o wide")
 
 
 def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
@@ -97,10 +99,10 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
 
 
 def _message(node: objects_pb2.Node) -> str:
-    return node.state_message or "; ".join(node.description.missing_features) or _troubles(node)
+    return node.state_message or "; ".join(node.description.missing_features) or _format_cordons_and_conditions(node)
 
 
-def _troubles(node: objects_pb2.Node) -> str:
+def _format_cordons_and_conditions(node: objects_pb2.Node) -> str:
     """Formats a node's cordon reasons and conditions. Problems between hosts are left to `show` and `doctor`."""
     reasons = [cordon.owner if cordon.holder else cordon.reason for cordon in node.cordons]
     return "; ".join(
@@ -126,7 +128,7 @@ def format_role(view: control_pb2.NodeView) -> str:
 
 def show(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    view = _one(cluster, f"show host {options.node}", options.node)
+    view = _get_node(cluster, f"show host {options.node}", options.node)
     if options.output == "json":
         output.print_json(output.plain(view))
         return EXIT_OK
@@ -158,8 +160,11 @@ def show(options: argparse.Namespace) -> int:
         ("Address", f"{node.address} (API port {node.api_port})"),
         ("Public", public_place(node)),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
-        ("CPU", _used(humanize.cores(view.cpu_reserved_millis), humanize.cores(description.cpu_millis))),
-        ("Memory", _used(humanize.size(view.memory_reserved_bytes), humanize.size(description.memory_bytes))),
+        ("CPU", _format_reserved(humanize.cores(view.cpu_reserved_millis), humanize.cores(description.cpu_millis))),
+        (
+            "Memory",
+            _format_reserved(humanize.size(view.memory_reserved_bytes), humanize.size(description.memory_bytes)),
+        ),
         ("System", f"{system}, cgroup {description.cgroup_version}"),
         ("Software", software),
         ("Last stop", _last_stop(node.life)),
@@ -188,19 +193,19 @@ def _last_stop(life: objects_pb2.DaemonLife) -> str:
     }.get(life.last_end, "")
 
 
-def _used(reserved: str, total: str) -> str:
+def _format_reserved(reserved: str, total: str) -> str:
     return f"{reserved} of {total} reserved"
 
 
 def cordon(options: argparse.Namespace) -> int:
     node = _set_availability(options, "cordon", objects_pb2.AVAILABILITY_CORDONED)
-    return _changed(options, node, "gets no new tasks until 'fairway host activate'")
+    return _print_change(options, node, "gets no new tasks until 'fairway host activate'")
 
 
 def activate(options: argparse.Namespace) -> int:
     node = _set_availability(options, "activate", objects_pb2.AVAILABILITY_ACTIVE)
-    held = "; ".join(cordon.owner for cordon in node.cordons if cordon.holder)
-    return _changed(options, node, f"stays cordoned for {held}" if held else "accepts tasks again")
+    owners = "; ".join(cordon.owner for cordon in node.cordons if cordon.holder)
+    return _print_change(options, node, f"stays cordoned for {owners}" if owners else "accepts tasks again")
 
 
 def rm(options: argparse.Namespace) -> int:
@@ -231,7 +236,7 @@ def label(options: argparse.Namespace) -> int:
         confirm_path_change(cluster, operation, request, "--force", confirmed=options.force)
     reply = cluster.ask(operation, repeatable=True).UpdateNode(request)
     labels = ", ".join(f"{key}={value}" for key, value in sorted(reply.node.meta.labels.items()))
-    return _changed(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
+    return _print_change(options, reply.node, f"has the labels {labels}" if labels else "has no labels")
 
 
 def public_address(options: argparse.Namespace) -> int:
@@ -246,7 +251,7 @@ def public_address(options: argparse.Namespace) -> int:
         cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster
     ):
         output.warn("zones keep using private addresses until every voter has a public one")
-    return _changed(
+    return _print_change(
         options, node, f"has the public address {public_place(node)}" if address else "has no public address"
     )
 
@@ -264,11 +269,11 @@ def _set_availability(
     )
 
 
-def _changed(options: argparse.Namespace, node: objects_pb2.Node, words_: str) -> int:
+def _print_change(options: argparse.Namespace, node: objects_pb2.Node, description: str) -> int:
     if options.output == "json":
         output.print_json(output.plain(node))
     else:
-        print(f"{node.meta.name} {words_}.", flush=True)
+        print(f"{node.meta.name} {description}.", flush=True)
     return EXIT_OK
 
 
@@ -278,8 +283,8 @@ def _list(cluster: Cluster, operation: str, node: str) -> list[control_pb2.NodeV
     return list(reply.nodes)
 
 
-def _one(cluster: Cluster, operation: str, node: str) -> control_pb2.NodeView:
-    found = _list(cluster, operation, node)
-    if len(found) != 1:
+def _get_node(cluster: Cluster, operation: str, node: str) -> control_pb2.NodeView:
+    matches = _list(cluster, operation, node)
+    if len(matches) != 1:
         raise CommandFailed(operation, "there is no such host; see: fairway host ls")
-    return found[0]
+    return matches[0]

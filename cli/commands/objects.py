@@ -1,4 +1,4 @@
-"""Implements `create`, `ls`, `inspect` and `rm` for object kinds that their fields fully define (spec/forms.py)."""
+"""Implements `create`, `ls`, `inspect` and `rm` for the object kinds whose fields spec/forms.py declares."""
 
 from __future__ import annotations
 
@@ -25,21 +25,23 @@ _ONLY_IN_JSON = ("confined", "audit_revision", "user", "recipients", "sender", "
 
 
 def create(options: argparse.Namespace) -> int:
-    row = STORED_BY_NAME[options.command_words[-2]]
-    operation = f"create {row.word} {options.name}"
-    form = form_of(row.form)
-    given = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
-    piped = [field.key for field in form.fields if isinstance(field.kind, Sealed) and given[field.key] in ("-", ["-"])]
-    if len(piped) > 1:
+    object_kind = STORED_BY_NAME[options.command_words[-2]]
+    operation = f"create {object_kind.word} {options.name}"
+    form = form_of(object_kind.form)
+    values = {field.key: getattr(options, field.key.replace("-", "_")) for field in form.fields}
+    stdin_keys = [
+        field.key for field in form.fields if isinstance(field.kind, Sealed) and values[field.key] in ("-", ["-"])
+    ]
+    if len(stdin_keys) > 1:
         raise CommandFailed(
-            operation, f"only one of --{' and --'.join(piped)} can be read from standard input", EXIT_USAGE
+            operation, f"only one of --{' and --'.join(stdin_keys)} can be read from standard input", EXIT_USAGE
         )
-    for key in piped:
-        given[key] = sys.stdin.read(STDIN_BYTES_MAX)
+    for key in stdin_keys:
+        values[key] = sys.stdin.read(STDIN_BYTES_MAX)
     request = control_pb2.CreateObjectRequest()
     findings = Diagnostics()
-    new_object = getattr(request.object, row.plural).add()
-    form.read({key: value for key, value in given.items() if value}, new_object, KeyPath(findings))
+    new_object = getattr(request.object, object_kind.plural).add()
+    form.read({key: value for key, value in values.items() if value}, new_object, KeyPath(findings))
     if problems := findings.problems or form.problems(new_object):
         raise CommandFailed(operation, "; ".join(map(str, problems)), EXIT_USAGE)
     cluster = connect(options)
@@ -48,31 +50,40 @@ def create(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).CreateObject(request)
     if warning := form.warning(new_object):
         output.warn(warning)
-    return output.print_result(options, getattr(reply.object, row.plural)[0], options.name)
+    return output.print_result(options, getattr(reply.object, object_kind.plural)[0], options.name)
 
 
 def ls(options: argparse.Namespace) -> int:
-    row = STORED_BY_NAME[options.command_words[-2]]
-    found = sorted(getattr(fetch(connect(options), row.word, ""), row.plural), key=lambda item: str(item.meta.name))
-    kind: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[row.plural].message_type
-    shown = [field.name for field in kind.fields if field.name != "meta" and field.type != FieldDescriptor.TYPE_BYTES]
-    shown = [name for name in shown if not name.endswith(("_pem", "_id")) and name not in _ONLY_IN_JSON]
-    formatted = {field.target: field for field in form_of(row.form).fields if isinstance(field.kind, Amount | Choice)}
+    object_kind = STORED_BY_NAME[options.command_words[-2]]
+    items = sorted(
+        getattr(fetch(connect(options), object_kind.word, ""), object_kind.plural), key=lambda item: str(item.meta.name)
+    )
+    descriptor: Any = control_pb2.InspectReply.DESCRIPTOR.fields_by_name[object_kind.plural].message_type
+    columns = [
+        field.name for field in descriptor.fields if field.name != "meta" and field.type != FieldDescriptor.TYPE_BYTES
+    ]
+    columns = [name for name in columns if not name.endswith(("_pem", "_id")) and name not in _ONLY_IN_JSON]
+    formatted_fields = {
+        field.target: field for field in form_of(object_kind.form).fields if isinstance(field.kind, Amount | Choice)
+    }
     return output.print_list(
         options,
-        found,
+        items,
         lambda item: str(item.meta.name),
         [
-            row.word.upper(),
-            *((formatted[name].key if name in formatted else name.replace("_", " ")).upper() for name in shown),
+            object_kind.word.upper(),
+            *(
+                (formatted_fields[name].key if name in formatted_fields else name.replace("_", " ")).upper()
+                for name in columns
+            ),
         ],
-        lambda item: [item.meta.name, *(_cell(item, name, formatted.get(name)) for name in shown)],
+        lambda item: [item.meta.name, *(_cell(item, name, formatted_fields.get(name)) for name in columns)],
         output.tenant_of,
     )
 
 
-def _cell(stored: Any, name: str, field: Field | None) -> str:
-    value = getattr(stored, name)
+def _cell(item: Any, name: str, field: Field | None) -> str:
+    value = getattr(item, name)
     if field is not None:
         return field.kind.format_value(value) if value or isinstance(field.kind, Choice) else "-"
     if isinstance(value, bool):
@@ -82,15 +93,15 @@ def _cell(stored: Any, name: str, field: Field | None) -> str:
 
 def inspect(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    row = STORED_BY_NAME[options.command_words[-2]]
-    return print_found([fetch(cluster, row.word, name) for name in options.names], options.output)
+    object_kind = STORED_BY_NAME[options.command_words[-2]]
+    return print_found([fetch(cluster, object_kind.word, name) for name in options.names], options.output)
 
 
 def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    row = STORED_BY_NAME[options.command_words[-2]]
+    object_kind = STORED_BY_NAME[options.command_words[-2]]
     for name in options.names:
-        request = control_pb2.RemoveObjectRequest(kind=row.word, name=name)
-        cluster.ask(f"remove {row.word} {name}").RemoveObject(request)
+        request = control_pb2.RemoveObjectRequest(kind=object_kind.word, name=name)
+        cluster.ask(f"remove {object_kind.word} {name}").RemoveObject(request)
         print(name)
     return EXIT_OK

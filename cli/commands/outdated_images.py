@@ -17,21 +17,25 @@ HEADINGS = ("IMAGE", "TAG", "NEWER", "NEWER MAJOR", "SERVICES")
 def outdated(options: argparse.Namespace) -> int:
     request = CheckImagesRequest(app=options.app)
     cluster = connect(options)
-    found = list(cluster.stream("check images", lambda control: control.CheckImages(request, timeout=CALL_SECONDS_MAX)))
-    behind = [update for update in found if update.new_digest or update.newer_tag or update.newer_major_tag]
-    failed = [update for update in found if update.problem]
-    shown = found if options.all else [update for update in found if update in behind or update.problem]
+    results = list(
+        cluster.stream("check images", lambda control: control.CheckImages(request, timeout=CALL_SECONDS_MAX))
+    )
+    outdated_images = [update for update in results if update.new_digest or update.newer_tag or update.newer_major_tag]
+    failures = [update for update in results if update.problem]
+    listed = results if options.all else [update for update in results if update in outdated_images or update.problem]
     if options.output == "json":
-        output.print_items(shown)
-    elif shown:
-        output.print_table(HEADINGS, [*map(_row, shown)])
+        output.print_items(listed)
+    elif listed:
+        output.print_table(HEADINGS, [*map(_row, listed)])
     else:
-        checked = sum(update.state == ImageUpdate.STATE_CURRENT for update in found)
-        rest = f"; {len(found) - checked} local or pinned, and not checked" if checked < len(found) else ""
-        print(f"{humanize.plural(checked, 'image')} up to date{rest}.")
-    for failure in failed:
+        current_count = sum(update.state == ImageUpdate.STATE_CURRENT for update in results)
+        suffix = (
+            f"; {len(results) - current_count} local or pinned, and not checked" if current_count < len(results) else ""
+        )
+        print(f"{humanize.plural(current_count, 'image')} up to date{suffix}.")
+    for failure in failures:
         output.warn(f"{failure.image}: {failure.problem}")
-    return EXIT_FAILED if failed else EXIT_WARNINGS if behind and options.exit_code else EXIT_OK
+    return EXIT_FAILED if failures else EXIT_WARNINGS if outdated_images and options.exit_code else EXIT_OK
 
 
 def _row(update: ImageUpdate) -> tuple[str, ...]:

@@ -55,8 +55,8 @@ def init(options: argparse.Namespace) -> int:
         problem = "--host-name, --address and --public-address are for one host; add the others with `fairway host add`"
         raise CommandFailed("init", problem, EXIT_USAGE)
     initialise_request(options)  # checks the options before any host is changed
-    for each in options.hosts:
-        installing.url_of(each)
+    for destination in options.hosts:
+        installing.url_of(destination)
     if not options.no_context:
         contexts.check_name(options.name)
     with contextlib.ExitStack() as stack:
@@ -64,17 +64,17 @@ def init(options: argparse.Namespace) -> int:
             contextlib.closing(installing.Installer(options.source, options.repository_key))
         )
         connection_to = preflight.connections(stack)
-        checked = installer.check(options.hosts)
-        preflight.check_for_init(checked, connection_to, options)
-        servers, failures = installer.install(checked)
+        checked_servers = installer.check(options.hosts)
+        preflight.check_for_init(checked_servers, connection_to, options)
+        servers, failures = installer.install(checked_servers)
         raise_all(failures)  # a host that failed may hold the state of a cluster, so none is created without it
         server, *other_servers = servers
         host = connection_to(server)
         preflight.require_one_cluster(servers, connection_to, options.name)
         # Scripts written before 0.10 name a single host that is installed from a package. Keep their defaults.
-        is_new_form = server.built_here or bool(other_servers)
-        request = initialise_request(options, strict_by_default=is_new_form)
-        request.suggested_address = server.address if is_new_form and not options.public_address else ""
+        uses_new_defaults = server.built_here or bool(other_servers)
+        request = initialise_request(options, strict_by_default=uses_new_defaults)
+        request.suggested_address = server.address if uses_new_defaults and not options.public_address else ""
         result = _create(host, server.given, request, options)
         result["nodes"] = []
         members = [server]
@@ -82,10 +82,10 @@ def init(options: argparse.Namespace) -> int:
             first_id = preflight.membership(server, connection_to).node_id
             reaching.record_address(host, server.url, first_id, overwrite=False)
             template = control_pb2.JoinClusterRequest(labels=request.labels)
-            for other in other_servers:
+            for other_server in other_servers:
                 try:
-                    result["nodes"].append(_add(host, other, connection_to(other), template, options))
-                    members.append(other)
+                    result["nodes"].append(_add(host, other_server, connection_to(other_server), template, options))
+                    members.append(other_server)
                 except CommandFailed as failure:
                     failures.append(failure)
             raise_all(failures)
@@ -93,36 +93,46 @@ def init(options: argparse.Namespace) -> int:
                 wait_for_votes(host)
         finally:
             if result["context"]:
-                current = _use(result["context"], members[: preflight.VOTERS_BY_DEFAULT_MAX], may_use_ssh=is_new_form)
-                _say(options, f"Commands now go to the context {current}.")
+                context_name = _use_reachable_context(
+                    result["context"], members[: preflight.VOTERS_BY_DEFAULT_MAX], may_use_ssh=uses_new_defaults
+                )
+                _print_progress(options, f"Commands now go to the context {context_name}.")
     next_steps = "fairway status, fairway deploy" if other_servers else "fairway host add USER@HOST, fairway status"
     return output.print_result(options, result, f"Next: {next_steps}")
 
 
-def _say(options: argparse.Namespace, *lines: str) -> None:
+def _print_progress(options: argparse.Namespace, *lines: str) -> None:
     if options.output != "json":
         print(*lines, sep="\n", flush=True)
 
 
 def _create(
-    host: Cluster, given: str, request: control_pb2.InitialiseRequest, options: argparse.Namespace
+    host: Cluster, destination: str, request: control_pb2.InitialiseRequest, options: argparse.Namespace
 ) -> dict[str, Any]:
     """Creates the cluster unless the host is in it already."""
-    operation = f"make a cluster on {given}"
-    cluster_id = (status := preflight.cluster_of(host, operation)).cluster_id
-    if created := not cluster_id:
+    operation = f"make a cluster on {destination}"
+    status = preflight.cluster_of(host, operation)
+    cluster_id = status.cluster_id
+    created = not cluster_id
+    if created:
         reply = make_cluster(host, request)
-        _warn_of_earlier_cluster(given, reply.address)
+        _warn_of_earlier_cluster(destination, reply.address)
         cluster_id = reply.cluster_id
         context = "" if options.no_context else store_context(options.name, reply)
-        reached = f"Other hosts reach it at {host_port(reply.address)[0]}."
-        _say(options, f"The cluster {options.name} is up on {given}. {reached}", *say_choices(options, request, reply))
+        address_note = f"Other hosts reach it at {host_port(reply.address)[0]}."
+        _print_progress(
+            options,
+            f"The cluster {options.name} is up on {destination}. {address_note}",
+            *say_choices(options, request, reply),
+        )
     else:
         state = host.read(operation).GetCluster(control_pb2.GetClusterRequest())
         if (name := state.cluster.meta.name) != options.name:
             raise CommandFailed(operation, f"it is in the cluster {name}; for a context of that one, add --name {name}")
-        context = "" if options.no_context else _context_of(host, name, cluster_id)
-        _say(options, f"{given} is already in the cluster {options.name}; its settings were not changed.")
+        context = "" if options.no_context else _find_or_create_context(host, name, cluster_id)
+        _print_progress(
+            options, f"{destination} is already in the cluster {options.name}; its settings were not changed."
+        )
         differences = list(cluster_differences(state.cluster, initialise_request(options)))
         for node in (member for member in state.nodes if member.meta.id == status.node_id):
             differences += node_differences(node, None, request.labels)
@@ -131,15 +141,15 @@ def _create(
     return {"cluster_id": cluster_id, "context": context, "created": created}
 
 
-def _warn_of_earlier_cluster(given: str, address: str) -> None:
+def _warn_of_earlier_cluster(host: str, address: str) -> None:
     """Warns if a context names the host, which may have been reinstalled or lack the disk with its state."""
     with contextlib.suppress(CommandFailed):
         for context in contexts.read(contexts.folder_of(os.environ)).known.values():
             if address in context.addresses and len(context.addresses) > 1:
                 output.warn(
                     f"this is a new cluster, though the context {context.name} names the same host. To return the host "
-                    f"to that cluster, run `fairway leave` on {given}, and then "
-                    f"`fairway context use {context.name}` and `fairway host add {given} --replace NAME`"
+                    f"to that cluster, run `fairway leave` on {host}, and then "
+                    f"`fairway context use {context.name}` and `fairway host add {host} --replace NAME`"
                 )
             elif address in context.addresses:
                 output.warn(
@@ -149,10 +159,10 @@ def _warn_of_earlier_cluster(given: str, address: str) -> None:
                 )
 
 
-def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
+def _find_or_create_context(host: Cluster, name: str, cluster_id: str) -> str:
     """Returns a stored context that is not revoked, or else creates one for a new admin."""
-    known = contexts.read(contexts.folder_of(os.environ))
-    for context in known.known.values():
+    saved_contexts = contexts.read(contexts.folder_of(os.environ))
+    for context in saved_contexts.known.values():
         if context.cluster_id == cluster_id and not context.is_ssh and not _is_revoked(context.name):
             return context.name
     key = new_private_key()
@@ -160,38 +170,38 @@ def _context_of(host: Cluster, name: str, cluster_id: str) -> str:
     reply = host.ask_local("create a context").CreateContext(request)
     output.warn(f"this machine had no valid context, so it is now the new admin {reply.admin}; see `fairway auth ls`")
     pem = {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
-    return contexts.add(known, name, list(reply.voter_addresses), pem, cluster_id, reply.voter_addresses)
+    return contexts.add(saved_contexts, name, list(reply.voter_addresses), pem, cluster_id, reply.voter_addresses)
 
 
 def _is_revoked(context: str) -> bool:
     try:
-        with _api_of(context) as api:
+        with _connect_to_context(context) as api:
             api.read("").GetCaller(GetCallerRequest())
     except CommandFailed as failure:
         return refusal_code(failure.__cause__) in (REVOKED, EXPIRED)
     return False
 
 
-def _api_of(context: str) -> contextlib.closing[Cluster]:
+def _connect_to_context(context: str) -> contextlib.closing[Cluster]:
     return contextlib.closing(Cluster(stored_target(contexts.read(contexts.folder_of(os.environ)), context)))
 
 
-def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool) -> str:
+def _use_reachable_context(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool) -> str:
     """Makes a context that reaches the cluster the current one, and returns its name.
 
     The cluster knows its hosts by the addresses that they use among themselves. Where those do not answer, this tries
     the addresses that ssh used, and then ssh itself.
     """
-    known = contexts.read(contexts.folder_of(os.environ))
+    saved_contexts = contexts.read(contexts.folder_of(os.environ))
     if failure := _why_unreachable(context):
         names = (ssh.Destination.parse(server.url).host_name() for server in voters)
-        new = [
+        new_addresses = [
             address
             for address in (host_port_text(name, API_PORT_DEFAULT) for name in names)
-            if address not in known.find(context).addresses
+            if address not in saved_contexts.find(context).addresses
         ]
-        contexts.change_addresses(known, context, new, ())
-        is_unreachable = not new or _why_unreachable(context)
+        contexts.change_addresses(saved_contexts, context, new_addresses, ())
+        is_unreachable = not new_addresses or _why_unreachable(context)
         if is_unreachable and not may_use_ssh:
             output.warn(
                 f"{failure}\nAdd an address that it reaches: fairway context update {context} --add-address HOST\n"
@@ -200,21 +210,21 @@ def _use(context: str, voters: Sequence[installing.Server], *, may_use_ssh: bool
             )
         elif is_unreachable:
             urls = [server.url for server in voters]
-            cluster_id = known.find(context).cluster_id
-            direct = context
-            context = contexts.add(known, f"{context[:59]}-ssh", urls, {}, cluster_id)
+            cluster_id = saved_contexts.find(context).cluster_id
+            direct_context = context
+            context = contexts.add(saved_contexts, f"{context[:59]}-ssh", urls, {}, cluster_id)
             output.warn(
                 f"{failure}, so commands go through ssh. That is slower; once port {API_PORT_DEFAULT}/tcp of the "
-                f"voters is open to this machine, run `fairway context use {direct}`"
+                f"voters is open to this machine, run `fairway context use {direct_context}`"
             )
-    contexts.use(known, context)
+    contexts.use(saved_contexts, context)
     return context
 
 
 def _why_unreachable(context: str) -> str:
     """Returns why the context cannot connect, or "" if it can. Connecting also stores all voters' addresses."""
     try:
-        with _api_of(context) as api:
+        with _connect_to_context(context) as api:
             api.open("this machine cannot reach the cluster's API")
     except CommandFailed as failure:
         return str(failure).partition("\n")[0]  # without the advice
@@ -245,9 +255,9 @@ def add(options: argparse.Namespace) -> int:
         if options.replace:
             require_level(cluster, "add a host", RECOVERY_LEVEL, "tokens with --replace")
         connection_to = preflight.connections(stack)
-        checked = installer.check(options.hosts)
-        preflight.check_for_add(cluster, checked, connection_to, options)
-        servers, failures = installer.install(checked)
+        checked_servers = installer.check(options.hosts)
+        preflight.check_for_add(cluster, checked_servers, connection_to, options)
+        servers, failures = installer.install(checked_servers)
         results = []
         for server in servers:
             try:
@@ -275,7 +285,9 @@ def _add(
     role = getattr(options, "role", None)
     replaced = getattr(options, "replace", "")
     node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced)
-    _say(options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster.")
+    _print_progress(
+        options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster."
+    )
     overwrite = bool(role) and CLIENT_ADDRESS_LABEL not in request.labels  # a replaced host's label is out of date
     if (node := reaching.record_address(cluster, server.url, node_id, overwrite=overwrite)) is not None:
         reaching.add_to_context(cluster.target, server.url, node)
@@ -290,31 +302,36 @@ def _join(
     role: str | None,
     replaced: str,
 ) -> tuple[str, str]:
-    """Returns the node's ID, and its role if it joined now."""
+    """Joins the host to the cluster unless it is a member already.
+
+    Returns the node's ID and its new role. The role is "" if the host was a member already.
+    """
     state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     status = preflight.cluster_of(host, operation)
     require_name_applies(operation, template.node_name, state.nodes, status.node_id, replaced)
-    if (known := preflight.node_of(status, state, operation)) is not None:
-        for difference in node_differences(known, role, template.labels):
+    if (existing_node := preflight.node_of(status, state, operation)) is not None:
+        for difference in node_differences(existing_node, role, template.labels):
             output.warn(difference)
         wait_for_leader(host, operation)
         return status.node_id, ""
     voters = preflight.voters_in(state)
     role = preflight.role_for(role, len(voters))
-    up = [node for node in voters if node.meta.id in state.voters and node.state != objects_pb2.NODE_STATE_DOWN]
-    addresses = join_addresses(state, sorted(up, key=lambda node: node.meta.id != state.leader_id))
+    live_voters = [
+        node for node in voters if node.meta.id in state.voters and node.state != objects_pb2.NODE_STATE_DOWN
+    ]
+    addresses = join_addresses(state, sorted(live_voters, key=lambda node: node.meta.id != state.leader_id))
     if not addresses:
         raise CommandFailed(operation, "no voter has an address that new hosts reach; use 'fairway join' on the host")
     require_public_addresses(host, template.public_address)
     warn_about_host(host)
     versions = {node.description.fairway_version for node in state.nodes} - {""}
-    if versions and (own := preflight.status_of(host, operation).fairway_version) not in versions:
-        output.warn(f"it has Fairway {own}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
+    if versions and (version := preflight.status_of(host, operation).fairway_version) not in versions:
+        output.warn(f"it has Fairway {version}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
     # The token carries the labels, since the hosts of a strict cluster may not label themselves.
-    wanted = control_pb2.CreateTokenRequest(
+    token_request = control_pb2.CreateTokenRequest(
         role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels, replace=replaced
     )
-    token = cluster.ask(operation).CreateToken(wanted)
+    token = cluster.ask(operation).CreateToken(token_request)
     request = control_pb2.JoinClusterRequest(address=addresses[0], token=token.text)
     request.MergeFrom(template)
     request.ClearField("labels")

@@ -55,31 +55,37 @@ def confirm_path_change(
 
 def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
     """Returns warnings about a new public address, or none if the cluster will reject the node or address anyway."""
-    before = next((node for node in state.nodes if name in (node.meta.name, node.meta.id)), None)
-    if before is None:
+    old_node = next((node for node in state.nodes if name in (node.meta.name, node.meta.id)), None)
+    if old_node is None:
         return []
-    after = deepcopy(before)
+    new_node = deepcopy(old_node)
     was_stretched = is_stretched(state.cluster)
     try:
-        after.public_address, after.public_port = read_public_place(address) if address else ("", 0)
+        new_node.public_address, new_node.public_port = read_public_place(address) if address else ("", 0)
     except ValueError:
         return []
-    if public_place(after) == public_place(before):
+    if public_place(new_node) == public_place(old_node):
         return []
     stretched = was_stretched or bool(address)
-    others = [node for node in state.nodes if node is not before]
+    other_nodes = [node for node in state.nodes if node is not old_node]
     warnings = []
-    if elsewhere := sorted(node.meta.name for node in others if stretched and zone_of(node) != zone_of(before)):
-        way = f"at {public_place(after)} (UDP {after.public_port or SITE_PORT})" if address else "only if it dials out"
-        warnings.append(
-            f"{names_text(elsewhere, 'hosts', NAMES_SHOWN_MAX)} in other zones will reach {before.meta.name} {way}, "
-            "through the tunnel between sites; hosts of one network belong in one zone"
+    if remote_names := sorted(
+        node.meta.name for node in other_nodes if stretched and zone_of(node) != zone_of(old_node)
+    ):
+        route = (
+            f"at {public_place(new_node)} (UDP {new_node.public_port or SITE_PORT})"
+            if address
+            else "only if it dials out"
         )
-    pairs = [(before, after), *((node, node) for node in others)]
-    hidden = (
+        warnings.append(
+            f"{names_text(remote_names, 'hosts', NAMES_SHOWN_MAX)} in other zones will reach {old_node.meta.name} "
+            f"{route}, through the tunnel between sites; hosts of one network belong in one zone"
+        )
+    pairs = [(old_node, new_node), *((node, node) for node in other_nodes)]
+    unreachable = (
         old for old, new in pairs if address_from(None, old, was_stretched) and not address_from(None, new, stretched)
     )
-    if names := sorted(node.meta.name for node in hidden):
+    if names := sorted(node.meta.name for node in unreachable):
         warnings.append(
             f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} will have no address for the outside: DNS names of the "
             "cluster, new hosts and other regions use only hosts with a public one"

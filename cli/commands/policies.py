@@ -69,7 +69,7 @@ def ls(options: argparse.Namespace) -> int:
         lambda view: [
             view.policy.meta.name,
             view.policy.meta.tenant,
-            _selector(view.policy.selects),
+            _format_selector(view.policy.selects),
             str(len(view.selected)),
             _rule_count(view.policy, "ingress"),
             _rule_count(view.policy, "egress"),
@@ -100,7 +100,7 @@ def remove(options: argparse.Namespace) -> int:
 
 def test(options: argparse.Namespace) -> int:
     """Tests whether the policies allow a connection. Returns EXIT_FOUND_BROKEN if they do not."""
-    protocol, port = _port(options.port)
+    protocol, port = _parse_port(options.port)
     request = control_pb2.TestPolicyRequest(
         source=options.source,
         target=options.target,
@@ -130,7 +130,7 @@ def _list(cluster: Cluster, policy: str, *, counts: bool) -> control_pb2.ListPol
     return cluster.read(f"show policy {policy}" if policy else "list policies").ListPolicies(request)
 
 
-def _port(text: str) -> tuple[str, int]:
+def _parse_port(text: str) -> tuple[str, int]:
     """Parses "80", "53/udp", "udp/53" or "icmp" into a protocol and a port."""
     if text in ("", "icmp"):
         return "icmp", 0
@@ -144,27 +144,27 @@ def _port(text: str) -> tuple[str, int]:
 
 def _show(view: control_pb2.PolicyView) -> None:
     policy = view.policy
-    denied = "would have been denied" if policy.dry_run else "denied"
+    denial_label = "would have been denied" if policy.dry_run else "denied"
     rows = [
         ("Policy", policy.meta.name + (f" (in the file of {view.service})" if view.service else "")),
         ("Tenant", policy.meta.tenant),
-        ("Selects", f"{_selector(policy.selects)}: {', '.join(view.selected) or 'nothing that is there now'}"),
+        ("Selects", f"{_format_selector(policy.selects)}: {', '.join(view.selected) or 'nothing that is there now'}"),
         ("Mode", "dry run: counts and tells what it would deny" if policy.dry_run else "enforced"),
-        ("Counted", f"{humanize.plural(view.packets, 'connection')} {denied}, {view.bytes} bytes"),
+        ("Counted", f"{humanize.plural(view.packets, 'connection')} {denial_label}, {view.bytes} bytes"),
     ]
     print(details_text(rows, 9))
-    for direction, word in (("ingress", "from"), ("egress", "to")):
+    for direction, preposition in (("ingress", "from"), ("egress", "to")):
         if not policy.HasField(direction):  # type: ignore[arg-type]
             continue
         rules = list(getattr(policy, direction).rules)
         print(f"\n{direction.capitalize()}{'' if rules else ': nothing is allowed'}")
         for number, rule in enumerate(rules, start=1):
-            peers = "; ".join(_peer(peer) for peer in rule.peers) or "everyone"
+            peers = "; ".join(_format_peer(peer) for peer in rule.peers) or "everyone"
             ports = ", ".join(_format_port(port) for port in rule.ports) or "every port"
-            print(f"  {number}. {word} {peers}: {ports}")
+            print(f"  {number}. {preposition} {peers}: {ports}")
     if view.denials:
         now = time.time_ns() // 1_000_000
-        print("\nLast " + denied)
+        print("\nLast " + denial_label)
         for denial in list(view.denials)[-DENIALS_SHOWN_MAX:]:
             port = f" {denial.protocol}/{denial.port}" if denial.port else f" {denial.protocol}"
             print(f"  {humanize.age(denial.unix_ms, now)} ago: {denial.source} to {denial.target}{port}")
@@ -178,16 +178,16 @@ def _rule_count(policy: objects_pb2.Policy, direction: str) -> str:
     return humanize.plural(count, "rule") if count else "nothing"
 
 
-def _peer(peer: objects_pb2.PolicyPeer) -> str:
+def _format_peer(peer: objects_pb2.PolicyPeer) -> str:
     if peer.HasField("services"):
-        return _selector(peer.services)
+        return _format_selector(peer.services)
     if peer.HasField("remote"):
-        return f"region {peer.region}, {_selector(peer.remote)}"
+        return f"region {peer.region}, {_format_selector(peer.remote)}"
     excepted = ", ".join(getattr(peer, "except"))
     return peer.cidr + (f" except {excepted}" if excepted else "")
 
 
-def _selector(selector: objects_pb2.PolicySelector) -> str:
+def _format_selector(selector: objects_pb2.PolicySelector) -> str:
     name = f"{selector.app or '*'}/{selector.service or '*'}"
     labels = ", ".join(f"{key}={value}" for key, value in sorted(selector.labels.items()))
     tenant = f"tenant {selector.tenant}, " if selector.tenant else ""

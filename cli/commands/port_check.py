@@ -22,13 +22,17 @@ from proto.rules.paths import address_from, is_stretched
 from spec.formatting import names_text
 
 _OPERATION = "check the ports between the hosts"
-_OPEN_THEM = "Open these ports in the firewall between the hosts, such as your provider's, and run the command again."
+_OPEN_PORTS_ADVICE = (
+    "Open these ports in the firewall between the hosts, such as your provider's, and run the command again."
+)
 OTHER_NETWORK = (
     "If the host is on another network than the voters, give each voter an address that it reaches with "
     "`fairway host public-address HOST ADDRESS`, open TCP 7445 and UDP 51873 there, and add the host with "
     "--role worker --label zone=NAME."
 )
-_OTHER_NETWORKS = "If the hosts are on different networks, run `fairway init` with the first, and add the others later."
+_INIT_NETWORK_ADVICE = (
+    "If the hosts are on different networks, run `fairway init` with the first, and add the others later."
+)
 
 
 @dataclass(frozen=True)
@@ -41,7 +45,10 @@ class Newcomer:
 
 
 def check_new_cluster(newcomers: Sequence[Newcomer], request: control_pb2.InitialiseRequest) -> None:
-    """Checks the servers of a cluster that the first of them will create. Raises CommandFailed."""
+    """Checks the ports between the servers of a new cluster, which the first server will create.
+
+    Raises CommandFailed if a required port is closed or in use.
+    """
     first, *others = newcomers
     if not others and first.server.is_installed:
         return
@@ -49,17 +56,20 @@ def check_new_cluster(newcomers: Sequence[Newcomer], request: control_pb2.Initia
     with contextlib.closing(Probes(len(newcomers))) as probes:
         _announce(newcomers if others else ())
         destinations = [address] if address else list(ANYWHERE.values())
-        hosts = _start(probes, [Newcomer(first.server, True, address)], destinations, is_quiet=not others)
+        hosts = _start_probes(probes, [Newcomer(first.server, True, address)], destinations, is_quiet=not others)
         if not hosts:
             return
-        hosts += _start(probes, others, [hosts[0].address])
+        hosts += _start_probes(probes, others, [hosts[0].address])
         overlay = port_plan.overlay_ports(request.network, [host.address for host in hosts], strict=request.strict)
         closed = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, Contact(hosts[0]), overlay)))
-        _judge(probes, closed, _OTHER_NETWORKS)
+        _report_closed_paths(probes, closed, _INIT_NETWORK_ADVICE)
 
 
 def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: control_pb2.GetClusterReply) -> None:
-    """Checks servers against each other and against the leader of their cluster. Raises CommandFailed."""
+    """Checks the ports among joining servers, and between them and the cluster's leader.
+
+    Raises CommandFailed if a required port is closed or in use.
+    """
     leader = next((node for node in state.nodes if node.meta.id == state.leader_id), None)
     stretched = is_stretched(state.cluster)
     if not newcomers or leader is None or not (address := address_from(None, leader, stretched)):
@@ -69,13 +79,13 @@ def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: contro
     contact = Contact(peer, leader.join_port or ports.JOIN, *direct_ports)
     with contextlib.closing(Probes(len(newcomers))) as probes:
         _announce(newcomers)
-        hosts = _start(probes, newcomers, [address])
+        hosts = _start_probes(probes, newcomers, [address])
         addresses = [host.address for host in hosts]
         overlay = port_plan.overlay_ports(state.cluster.network, addresses, strict=state.cluster.strict)
         closed = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, contact, overlay)))
         if any(path.need is Need.MEMBER for path in closed) and _may_have_firewall(cluster, state, leader):
             closed = [path for path in closed if path.need is not Need.MEMBER]
-        _judge(probes, closed, OTHER_NETWORK)
+        _report_closed_paths(probes, closed, OTHER_NETWORK)
 
 
 def _suggested_address(address: str) -> str:
@@ -88,7 +98,7 @@ def _announce(newcomers: Sequence[Newcomer]) -> None:
         print("Checking the ports between the hosts", file=sys.stderr, flush=True)
 
 
-def _start(
+def _start_probes(
     probes: Probes, newcomers: Sequence[Newcomer], destinations: Sequence[str], *, is_quiet: bool = False
 ) -> list[Peer]:
     """Starts the servers' probes, and returns the servers whose probes run."""
@@ -119,8 +129,8 @@ def _closed_paths(probes: Probes, newcomers: Sequence[Newcomer], paths: Sequence
     """Returns the closed paths. Raises CommandFailed if another program has one of fairwayd's ports."""
     failures = []
     for server in (newcomer.server for newcomer in newcomers if not newcomer.server.is_installed):
-        if (probe := probes.running.get(server.given)) and (taken := sorted(probe.values("taken"))):
-            problem = f"another program listens on TCP {names_text(taken, 'ports')}, which fairwayd needs; stop it"
+        if (probe := probes.running.get(server.given)) and (used_ports := sorted(probe.values("taken"))):
+            problem = f"another program listens on TCP {names_text(used_ports, 'ports')}, which fairwayd needs; stop it"
             failures.append(CommandFailed(f"check {server.given}", problem))
     raise_all(failures)
     closed = probes.closed(paths)
@@ -140,22 +150,24 @@ def _may_have_firewall(cluster: Cluster, state: control_pb2.GetClusterReply, lea
     return FIREWALL in checks or leader.meta.name not in reply.hosts_answered
 
 
-def _judge(probes: Probes, closed: Sequence[Path], other_network: str) -> None:
+def _report_closed_paths(probes: Probes, closed_paths: Sequence[Path], network_advice: str) -> None:
     """Raises CommandFailed if an essential path is closed, and otherwise warns of the others."""
-    if all(path.need is Need.OPTIONAL for path in closed):
-        for line in port_plan.describe(closed):
+    if all(path.need is Need.OPTIONAL for path in closed_paths):
+        for line in port_plan.describe(closed_paths):
             output.warn(f"{line}; open this in the firewall between the hosts")
         return
-    joins = [path for path in closed if path.need is Need.JOIN]
-    lines = ["nothing was changed, because ports are closed:", *port_plan.describe(closed)]
-    at_own_firewall = [path for path in joins if probes.has_arrived(path) or path.target.name not in probes.running]
-    if at_own_firewall:
-        target = at_own_firewall[0].target.name
+    join_paths = [path for path in closed_paths if path.need is Need.JOIN]
+    lines = ["nothing was changed, because ports are closed:", *port_plan.describe(closed_paths)]
+    blocked_at_target = [
+        path for path in join_paths if probes.has_arrived(path) or path.target.name not in probes.running
+    ]
+    if blocked_at_target:
+        target = blocked_at_target[0].target.name
         lines.append(f"A firewall on {target} itself must admit hosts that join. With ufw, run this there:")
         rule = "  ufw allow from {0.source.address} to any port {0.port} proto tcp"
-        lines += map(rule.format, at_own_firewall[: port_plan.LINES_MAX])
-    if not all(map(probes.has_arrived, closed)):
-        lines.append(_OPEN_THEM)
-    if not all(map(probes.has_arrived, joins)):
-        lines.append(other_network)
+        lines += map(rule.format, blocked_at_target[: port_plan.LINES_MAX])
+    if not all(map(probes.has_arrived, closed_paths)):
+        lines.append(_OPEN_PORTS_ADVICE)
+    if not all(map(probes.has_arrived, join_paths)):
+        lines.append(network_advice)
     raise CommandFailed(_OPERATION, "\n".join(lines), EXIT_UNREACHABLE)

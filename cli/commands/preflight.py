@@ -28,12 +28,12 @@ _IN_ANOTHER_CLUSTER = (
 
 def connections(stack: contextlib.ExitStack) -> _ConnectionTo:
     """Returns a function that gives each server one connection to its daemon, which `stack` closes."""
-    opened: dict[str, Cluster] = {}
+    by_url: dict[str, Cluster] = {}
 
     def connection_to(server: installing.Server) -> Cluster:
-        if server.url not in opened:
-            opened[server.url] = stack.enter_context(contextlib.closing(Cluster(Target(addresses=[server.url]))))
-        return opened[server.url]
+        if server.url not in by_url:
+            by_url[server.url] = stack.enter_context(contextlib.closing(Cluster(Target(addresses=[server.url]))))
+        return by_url[server.url]
 
     return connection_to
 
@@ -62,18 +62,18 @@ def check_for_init(
     """Raises CommandFailed if the servers could not form one cluster."""
     require_free_names(servers, ())
     first = servers[0]
-    if first.is_installed:  # else it may turn out to hold the state of the others' cluster
+    if first.is_installed:  # before installation, it is unknown whether it holds the state of the others' cluster
         require_one_cluster(servers, connection_to, options.name)
     if options.no_port_check:
         return
-    outsiders = [server for server in servers if not membership(server, connection_to).cluster_id]
-    if len(outsiders) == len(servers):
-        newcomers = _newcomers(outsiders, 0, None, options.address)
+    non_members = [server for server in servers if not membership(server, connection_to).cluster_id]
+    if len(non_members) == len(servers):
+        newcomers = _newcomers(non_members, 0, None, options.address)
         port_check.check_new_cluster(newcomers, initialise_request(options, strict_by_default=True))
-    elif outsiders and first not in outsiders:
+    elif non_members and first not in non_members:
         host = connection_to(first)
         state = host.read(f"check {first.given}").GetCluster(control_pb2.GetClusterRequest())
-        port_check.check_joining(_newcomers(outsiders, len(voters_in(state)), None, ""), host, state)
+        port_check.check_joining(_newcomers(non_members, len(voters_in(state)), None, ""), host, state)
 
 
 def check_for_add(
@@ -81,7 +81,7 @@ def check_for_add(
 ) -> None:
     """Raises CommandFailed if a server could not join the cluster."""
     state = cluster.read("add a host").GetCluster(control_pb2.GetClusterRequest())
-    outsiders = []
+    non_members = []
     failures = []
     for server in servers:
         try:
@@ -92,26 +92,28 @@ def check_for_add(
             failures.append(failure)
             continue
         if not status.cluster_id:
-            outsiders.append(server)
+            non_members.append(server)
     raise_all(failures)
     if not options.replace:
         require_free_names(servers, state.nodes, options.name)
     if not options.no_port_check:
         role = "worker" if options.replace else options.role  # a worker's ports are needed in either role
-        port_check.check_joining(_newcomers(outsiders, len(voters_in(state)), role, options.address), cluster, state)
+        port_check.check_joining(_newcomers(non_members, len(voters_in(state)), role, options.address), cluster, state)
 
 
 def require_one_cluster(servers: Sequence[installing.Server], connection_to: _ConnectionTo, name: str) -> None:
     """Refuses hosts that belong to a cluster that the first host is not in, to avoid creating a second cluster."""
     operation = f"make the cluster {name}"
     first = servers[0].given
-    own, *others = [membership(server, connection_to) for server in servers]
-    for server, status in zip(servers[1:], others, strict=True):
-        if status.cluster_id and own.cluster_id and status.cluster_id != own.cluster_id:
+    first_status, *other_statuses = [membership(server, connection_to) for server in servers]
+    for server, status in zip(servers[1:], other_statuses, strict=True):
+        if status.cluster_id and first_status.cluster_id and status.cluster_id != first_status.cluster_id:
             raise CommandFailed(operation, f"{first} and {server.given} are in different clusters; nothing was changed")
-        if status.cluster_id and not own.cluster_id:
-            known = contexts.read(contexts.folder_of(os.environ)).known.values()
-            context = next((stored.name for stored in known if stored.cluster_id == status.cluster_id), server.url)
+        if status.cluster_id and not first_status.cluster_id:
+            saved_contexts = contexts.read(contexts.folder_of(os.environ)).known.values()
+            context = next(
+                (saved.name for saved in saved_contexts if saved.cluster_id == status.cluster_id), server.url
+            )
             command = f"fairway --context {context} host add {first}"
             raise CommandFailed(
                 operation,
@@ -129,9 +131,9 @@ def node_of(
         return None
     if status.cluster_id != state.cluster.meta.id:
         raise CommandFailed(operation, _IN_ANOTHER_CLUSTER.format(status.node_name, status.cluster_id))
-    if (known := next((node for node in state.nodes if node.meta.id == status.node_id), None)) is None:
+    if (member := next((node for node in state.nodes if node.meta.id == status.node_id), None)) is None:
         raise CommandFailed(operation, "it was removed from this cluster; run 'fairway leave --force' on it first")
-    return known
+    return member
 
 
 def _newcomers(
@@ -147,5 +149,6 @@ def voters_in(state: control_pb2.GetClusterReply) -> list[objects_pb2.Node]:
     return [node for node in state.nodes if node.role == objects_pb2.NODE_ROLE_VOTER]
 
 
-def role_for(wanted: str | None, voter_count: int) -> str:
-    return wanted or ("voter" if voter_count < VOTERS_BY_DEFAULT_MAX else "worker")
+def role_for(requested_role: str | None, voter_count: int) -> str:
+    """Returns the requested role, or by default "voter" until the cluster has enough voters."""
+    return requested_role or ("voter" if voter_count < VOTERS_BY_DEFAULT_MAX else "worker")

@@ -26,10 +26,10 @@ def promote(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation, repeatable=True).PromoteNode(request)
     name = reply.node.meta.name
     if reply.state == reply.STATE_PENDING:
-        continues = f"The promotion goes on; `fairway host promote {name}` waits for it"
-        with waiting(cluster, operation, timeout_ms, continues) as wait:
+        interrupt_note = f"The promotion goes on; `fairway host promote {name}` waits for it"
+        with waiting(cluster, operation, timeout_ms, interrupt_note) as wait:
             try:
-                reply = _wait(wait, operation, reply.node.meta.id, continues)
+                reply = _wait(wait, operation, reply.node.meta.id, interrupt_note)
             except CommandFailed as failure:
                 if failure.exit_code == EXIT_UNREACHABLE and time.monotonic() > wait.deadline_s:
                     raise WaitedTooLong from None  # a promotion may itself cause a short outage
@@ -39,23 +39,23 @@ def promote(options: argparse.Namespace) -> int:
     voters = humanize.plural(reply.voter_count, "voter")
     if reply.state == reply.STATE_VOTES:
         return output.print_result(options, reply, f"{name} votes now. The cluster has {voters}.")
-    spare = f"{name} is a spare (learner) without a vote: the cluster has {voters}, and gives it a vote when needed."
-    return output.print_result(options, reply, spare)
+    message = f"{name} is a spare (learner) without a vote: the cluster has {voters}, and gives it a vote when needed."
+    return output.print_result(options, reply, message)
 
 
-def _wait(wait: Wait, operation: str, node_id: str, continues: str) -> PromoteNodeReply:
+def _wait(wait: Wait, operation: str, node_id: str, interrupt_note: str) -> PromoteNodeReply:
     """Returns the first reply that is no longer pending."""
     request = PromoteNodeRequest(node=node_id, status_only=True)
     since_s = time.monotonic()
-    reason = shown = ""
+    reason = printed_reason = ""
     for reply in wait.poll(lambda: wait.cluster.read(operation).PromoteNode(request), POLL_SECONDS):
         if reply.state != reply.STATE_PENDING:
             break
         if reply.waiting_for != reason:
             reason = reply.waiting_for
             since_s = time.monotonic()
-            wait.unfinished = f"{reason}. {continues}"
-        if reason != shown and time.monotonic() - since_s >= QUIET_SECONDS:
-            shown = reason
-            print(f"Waiting: {shown}.", file=sys.stderr, flush=True)
+            wait.unfinished = f"{reason}. {interrupt_note}"
+        if reason != printed_reason and time.monotonic() - since_s >= QUIET_SECONDS:
+            printed_reason = reason
+            print(f"Waiting: {printed_reason}.", file=sys.stderr, flush=True)
     return reply

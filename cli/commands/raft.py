@@ -38,11 +38,11 @@ def _print(reply: control_pb2.RaftStatusReply) -> None:
     leader = names.get(reply.leader_id, reply.leader_id) or "none"
     print(f"Consensus: {reply.summary}.")
     print(f"Leader:    {leader} (term {reply.term}), as {names.get(reply.asked_id, reply.asked_id)} sees it\n")
-    zones = any(member.zone for member in reply.members)
-    rows = [_row(member, zones) for member in reply.members]
+    has_zones = any(member.zone for member in reply.members)
+    rows = [_row(member, has_zones) for member in reply.members]
     headings = [
         "HOST",
-        *(["ZONE"] if zones else []),
+        *(["ZONE"] if has_zones else []),
         "ROLE",
         "VOTE",
         "TERM",
@@ -57,11 +57,11 @@ def _print(reply: control_pb2.RaftStatusReply) -> None:
             output.warn(f"{member.name}: {member.problem}")
 
 
-def _row(member: control_pb2.RaftMemberView, zones: bool) -> list[str]:
+def _row(member: control_pb2.RaftMemberView, has_zones: bool) -> list[str]:
     answered = member.role != "unknown"
     return [
         member.name,
-        *([member.zone or "-"] if zones else []),
+        *([member.zone or "-"] if has_zones else []),
         member.role,
         "yes" if member.voter else "no",
         str(member.term) if answered else "-",

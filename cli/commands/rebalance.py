@@ -15,15 +15,15 @@ from proto import control_pb2
 
 POLL_SECONDS = 0.5
 _MOVES_A_MINUTE_MAX = 600
-_MOVES_A_MINUTE = 10  # the default
-_AFTER_MS = 60_000
+_MOVES_A_MINUTE_DEFAULT = 10
+_AFTER_MS_DEFAULT = 60_000
 
 
 def rebalance(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
     if options.automatic or options.moves_per_minute or options.after:
-        return _set(options, cluster)
+        return _change_settings(options, cluster)
     if options.stop:
         return _show(options, _call(cluster, "stop rebalancing", control_pb2.RebalanceRequest(stop=True)))
     if options.status:
@@ -40,22 +40,22 @@ def rebalance(options: argparse.Namespace) -> int:
     return _follow(cluster, timeout_ms, len(reply.moves), quiet=options.output == "json")
 
 
-def _follow(cluster: Cluster, timeout_ms: int, planned: int, *, quiet: bool) -> int:
-    started = time.monotonic()
-    reported = 0
+def _follow(cluster: Cluster, timeout_ms: int, planned_count: int, *, quiet: bool) -> int:
+    started_s = time.monotonic()
+    reported_count = 0
     with waiting(cluster, "rebalance", timeout_ms, "It continues; 'fairway rebalance --stop' stops it.") as wait:
         for state in wait.poll(lambda: _status(cluster).state, POLL_SECONDS):
-            if state.moves > reported and not quiet:
-                reported = state.moves
-                print(f"{reported} of {max(planned, reported)} begun", flush=True)
+            if state.moves > reported_count and not quiet:
+                reported_count = state.moves
+                print(f"{reported_count} of {max(planned_count, reported_count)} begun", flush=True)
             if not state.asked:
                 break
     if not quiet:
-        print(f"Rebalanced in {time.monotonic() - started:.1f}s.")
+        print(f"Rebalanced in {time.monotonic() - started_s:.1f}s.")
     return EXIT_OK
 
 
-def _set(options: argparse.Namespace, cluster: Cluster) -> int:
+def _change_settings(options: argparse.Namespace, cluster: Cluster) -> int:
     if options.service or options.dry_run:
         raise CommandFailed(
             "rebalance", "settings apply to the whole cluster: remove the service and --dry-run", EXIT_USAGE
@@ -80,11 +80,13 @@ def _show(options: argparse.Namespace, reply: control_pb2.RebalanceReply) -> int
         return EXIT_OK
     settings = reply.settings
     state = reply.state
-    moves = settings.moves_a_minute_max or _MOVES_A_MINUTE
-    when = "only on request"
+    moves = settings.moves_a_minute_max or _MOVES_A_MINUTE_DEFAULT
+    trigger = "only on request"
     if settings.automatic:
-        when = f"automatically, when nothing has changed for {humanize.duration(settings.after_ms or _AFTER_MS)}"
-    print(f"Tasks are moved {when}; at most {humanize.plural(moves, 'move')} a minute.")
+        trigger = (
+            f"automatically, when nothing has changed for {humanize.duration(settings.after_ms or _AFTER_MS_DEFAULT)}"
+        )
+    print(f"Tasks are moved {trigger}; at most {humanize.plural(moves, 'move')} a minute.")
     if state.asked:
         print(f"Asked for now: {state.target or 'everything'}; {humanize.plural(state.moves, 'move')} begun so far.")
     return EXIT_OK

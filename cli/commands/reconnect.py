@@ -16,18 +16,20 @@ _OPERATION = "reconnect"
 
 
 def run(options: argparse.Namespace) -> int:
-    request = ReconnectRequest(addresses=[address for given in options.addresses for address in _resolve(given)])
+    request = ReconnectRequest(addresses=[address for argument in options.addresses for address in _resolve(argument)])
     try:
         reply = connect_local(options).ask_local(_OPERATION).Reconnect(request)
     except CommandFailed as failure:
         if is_unimplemented(failure.__cause__):
             raise CommandFailed(_OPERATION, "this host's fairwayd is too old for it") from None
         raise
-    silent = f"no other host of this cluster answers at {', '.join(reply.silent)}; they are tried for ten minutes"
+    no_answer_message = (
+        f"no other host of this cluster answers at {', '.join(reply.silent)}; they are tried for ten minutes"
+    )
     if not reply.answered:
-        raise CommandFailed(_OPERATION, silent)
+        raise CommandFailed(_OPERATION, no_answer_message)
     if reply.silent:
-        output.warn(silent)
+        output.warn(no_answer_message)
     if not reply.connected:
         problem = (
             f"reached {', '.join(reply.answered)}, but no leader yet; it keeps trying. See: fairway status\n"
@@ -38,12 +40,12 @@ def run(options: argparse.Namespace) -> int:
     return output.print_result(options, reply, f"Reached {', '.join(reply.answered)}. See: fairway status")
 
 
-def _resolve(given: str) -> list[str]:
+def _resolve(argument: str) -> list[str]:
     """Returns the addresses of a host name, with a port only if one was given."""
     try:
-        host, port = split_host_port(given, 0)
+        host, port = split_host_port(argument, 0)
         if address_in(host) is not None:
-            return [given]
-        return [address if port else split_host_port(address, 0)[0] for address in records_of(given)]
+            return [argument]
+        return [address if port else split_host_port(address, 0)[0] for address in records_of(argument)]
     except (OSError, ValueError) as error:
-        raise CommandFailed(_OPERATION, f"{given}: {getattr(error, 'strerror', error)}") from None
+        raise CommandFailed(_OPERATION, f"{argument}: {getattr(error, 'strerror', error)}") from None

@@ -26,15 +26,15 @@ _JOIN = "join the region"
 
 def invite(options: argparse.Namespace) -> int:
     operation = "invite a region"
-    cluster = _admin(options)
-    request = api.InviteRegionRequest(terms=_terms(cluster, options))
+    cluster = _connect_without_tenant(options)
+    request = api.InviteRegionRequest(terms=_pairing_terms(cluster, options))
     if options.valid is not None:
         request.valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
     reply = cluster.ask(operation).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
         until = humanize.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
-        note = f"This region is {reply.name}. The other one will be {_rights(request.terms)} here."
+        note = f"This region is {reply.name}. The other one will be {_format_rights(request.terms)} here."
         print(f"{note} Run this in it; it works once, until {until}.", file=sys.stderr)
     return output.print_result(options, reply, reply.token if options.quiet else f"fairway region join {reply.token}")
 
@@ -45,24 +45,26 @@ def join(options: argparse.Namespace) -> int:
         token = tickets.encode(tickets.REGION, tickets.decode(tickets.REGION, text))
     except ValueError as error:
         raise CommandFailed(_JOIN, str(error), EXIT_USAGE) from None
-    cluster = _admin(options)
-    request = api.JoinRegionRequest(token=token, terms=_terms(cluster, options))
+    cluster = _connect_without_tenant(options)
+    request = api.JoinRegionRequest(token=token, terms=_pairing_terms(cluster, options))
     reply = cluster.ask(_JOIN).JoinRegion(request)
     _warn(reply.warnings)
-    text = f"Paired {reply.own_name} with {reply.region.meta.name}, which is {_rights(request.terms)} here."
+    text = f"Paired {reply.own_name} with {reply.region.meta.name}, which is {_format_rights(request.terms)} here."
     return output.print_result(options, _to_json(reply.region), text)
 
 
 def ls(options: argparse.Namespace) -> int:
     reply = list_regions(connect(options, all_tenants=True))
-    own = [{"name": reply.name, "state": "local", "cluster_id": reply.cluster_id}] if reply.name else []
+    local_region = [{"name": reply.name, "state": "local", "cluster_id": reply.cluster_id}] if reply.name else []
     if options.quiet:
         for name in region_names(reply):
             print(name)
     elif options.output == "json":
-        output.print_json([*own, *(_to_json(region, reply) for region in reply.regions)])
+        output.print_json([*local_region, *(_to_json(region, reply) for region in reply.regions)])
     else:
-        rows = [(reply.name, "local", "-", "-", "-", "")] * len(own) + [_row(region, reply) for region in reply.regions]
+        rows = [(reply.name, "local", "-", "-", "-", "")] * len(local_region) + [
+            _row(region, reply) for region in reply.regions
+        ]
         output.print_table(("NAME", "STATE", "SINCE", "ROUND TRIP", "ACCESS HERE", "PROBLEM"), rows)
     return EXIT_OK
 
@@ -74,7 +76,7 @@ def show(options: argparse.Namespace) -> int:
         problem = "that is this region itself" if options.name == reply.name else "there is no such region"
         raise CommandFailed(f"show region {options.name}", f"{problem}; `fairway region ls` lists the others")
     _, state, since, round_trip, access, problem = _row(region, reply)
-    facts = {
+    details = {
         "Name": region.meta.name,
         "Cluster": region.cluster_id,
         "State": f"{state} for {since}",
@@ -86,7 +88,7 @@ def show(options: argparse.Namespace) -> int:
         "Gateways": ", ".join(region.report.gateway_addresses),
         "Ingress": ", ".join(region.report.ingress_addresses),
     }
-    text = details_text((row for row in facts.items() if row[1] not in ("", "-")), 13)
+    text = details_text((row for row in details.items() if row[1] not in ("", "-")), 13)
     return output.print_result(options, _to_json(region, reply), text)
 
 
@@ -94,27 +96,27 @@ def update(options: argparse.Namespace) -> int:
     operation = f"update region {options.name}"
     addresses = [parse_address("--address", address) for address in options.address]
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
-    region = _admin(options).ask(operation, repeatable=True).UpdateRegion(request).region
-    places = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
-    return output.print_result(options, _to_json(region), f"Region {options.name} is tried at {places}.")
+    region = _connect_without_tenant(options).ask(operation, repeatable=True).UpdateRegion(request).region
+    endpoints = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
+    return output.print_result(options, _to_json(region), f"Region {options.name} is tried at {endpoints}.")
 
 
 def remove(options: argparse.Namespace) -> int:
     operation = f"remove region {options.name}"
-    reply = _admin(options).ask(operation).RemoveRegion(api.RemoveRegionRequest(name=options.name))
+    reply = _connect_without_tenant(options).ask(operation).RemoveRegion(api.RemoveRegionRequest(name=options.name))
     text = f"Removed region {options.name}."
     if reply.region.state != Region.STATE_REFUSING:
         text += f" Also run this there: fairway region rm {reply.own_name}"
     return output.print_result(options, _to_json(reply.region), text)
 
 
-def _admin(options: argparse.Namespace) -> Cluster:
+def _connect_without_tenant(options: argparse.Namespace) -> Cluster:
     cluster = connect(options)
     cluster.tenant = ""
     return cluster
 
 
-def _terms(cluster: Cluster, options: argparse.Namespace) -> api.PairingTerms:
+def _pairing_terms(cluster: Cluster, options: argparse.Namespace) -> api.PairingTerms:
     """Builds the pairing terms from the options. Ignores FAIRWAY_TENANT, as all grants do."""
     terms = api.PairingTerms(
         name=options.name, addresses=[parse_address("--address", address) for address in options.address]
@@ -138,7 +140,7 @@ def _default_role(cluster: Cluster, tenant: str) -> str:
     return "viewer"
 
 
-def _rights(terms: api.PairingTerms) -> str:
+def _format_rights(terms: api.PairingTerms) -> str:
     return grants_text([terms.grant]) if terms.HasField("grant") else "without a role"
 
 
@@ -147,20 +149,20 @@ def _warn(warnings: Iterable[str]) -> None:
         output.warn(warning)
 
 
-def _row(region: Region, listed: api.ListRegionsReply) -> tuple[str, str, str, str, str, str]:
+def _row(region: Region, listing: api.ListRegionsReply) -> tuple[str, str, str, str, str, str]:
     name = region.meta.name
     return (
         name,
         humanize.enum(Region.State.DESCRIPTOR, region.state),
-        humanize.age(region.state_since_unix_ms, listed.now_unix_ms),
+        humanize.age(region.state_since_unix_ms, listing.now_unix_ms),
         f"{region.round_trip_ms} ms" if region.round_trip_ms else "-",
-        grants_text(listed.grants[name].grants) if name in listed.grants else "-",
+        grants_text(listing.grants[name].grants) if name in listing.grants else "-",
         region.problem or region.gateway_problem,
     )
 
 
-def _to_json(region: Region, listed: api.ListRegionsReply | None = None) -> dict[str, Any]:
+def _to_json(region: Region, listing: api.ListRegionsReply | None = None) -> dict[str, Any]:
     name = region.meta.name
-    grants = output.plain(listed.grants[name]) if listed is not None and name in listed.grants else {}
+    grants = output.plain(listing.grants[name]) if listing is not None and name in listing.grants else {}
     state = humanize.enum(Region.State.DESCRIPTOR, region.state)
     return {"name": name, **output.plain(region), "state": state, **grants}

@@ -15,7 +15,7 @@ from spec.registries import check_update
 
 FILE_BYTES_MAX = 256 << 10
 LOGIN_SECONDS_MAX = 120.0  # includes the cluster's request to the registry
-_OPPOSITES = (
+_CONFLICTING_OPTIONS = (
     ("insecure", "secure"),
     ("ca", "no_ca"),
     ("mirror", "no_mirrors"),
@@ -30,14 +30,14 @@ def login(options: argparse.Namespace) -> int:
         if options.password_stdin or not sys.stdin.isatty():
             raise CommandFailed(operation, "specify the user: --user NAME", EXIT_USAGE)
         options.user = input(f"User at {options.registry}: ").strip()
-    password = _password(operation, options)
+    password = _read_password(operation, options)
     request = control_pb2.UpdateRegistryRequest(
         registry=options.registry, login=control_pb2.Login(user=options.user, password=password)
     )
     return _update(options, operation, request, f"{options.user} is logged in to {options.registry}")
 
 
-def _password(operation: str, options: argparse.Namespace) -> bytes:
+def _read_password(operation: str, options: argparse.Namespace) -> bytes:
     if options.password_stdin:
         password = sys.stdin.buffer.read(FILE_BYTES_MAX).rstrip(b"\r\n")
     elif sys.stdin.isatty():
@@ -58,15 +58,15 @@ def logout(options: argparse.Namespace) -> int:
 
 def update(options: argparse.Namespace) -> int:
     operation = f"set registry {options.registry}"
-    for one, other in _OPPOSITES:
-        if getattr(options, one) and getattr(options, other):
-            flags = [f"--{name.replace('_', '-')}" for name in (one, other)]
+    for option, opposite in _CONFLICTING_OPTIONS:
+        if getattr(options, option) and getattr(options, opposite):
+            flags = [f"--{name.replace('_', '-')}" for name in (option, opposite)]
             raise CommandFailed(operation, f"{flags[0]} and {flags[1]} cannot be combined", EXIT_USAGE)
     request = control_pb2.UpdateRegistryRequest(registry=options.registry)
     if options.insecure or options.secure:
         request.insecure = options.insecure
     if options.ca or options.no_ca:
-        request.ca_pem = _text(operation, options.ca) if options.ca else ""
+        request.ca_pem = _read_text(operation, options.ca) if options.ca else ""
     if options.mirror or options.no_mirrors:
         request.mirrors.SetInParent()
         request.mirrors.mirrors.extend(options.mirror)
@@ -77,7 +77,7 @@ def update(options: argparse.Namespace) -> int:
     return _update(options, operation, request, f"Set registry {options.registry}")
 
 
-def _text(operation: str, path: str) -> str:
+def _read_text(operation: str, path: str) -> str:
     try:
         with Path(path).open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -88,7 +88,9 @@ def _text(operation: str, path: str) -> str:
     return data.decode(errors="replace")
 
 
-def _update(options: argparse.Namespace, operation: str, request: control_pb2.UpdateRegistryRequest, done: str) -> int:
+def _update(
+    options: argparse.Namespace, operation: str, request: control_pb2.UpdateRegistryRequest, message: str
+) -> int:
     try:
         check_update(request)
     except ValueError as error:
@@ -98,7 +100,7 @@ def _update(options: argparse.Namespace, operation: str, request: control_pb2.Up
         raise CommandFailed(operation, "the leader's version has no credential helpers: upgrade all hosts first")
     if request.allow_internal and not reply.registry.allow_internal:
         raise CommandFailed(operation, "the leader's version has no --allow-internal: upgrade all hosts first")
-    return output.print_result(options, reply.registry, done)
+    return output.print_result(options, reply.registry, message)
 
 
 def ls(options: argparse.Namespace) -> int:

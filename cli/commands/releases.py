@@ -24,7 +24,7 @@ from proto.rules.levels import RELEASES_LEVEL
 
 def history(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    app = _app_of(cluster, "history", options.app)
+    app = _resolve_app(cluster, "history", options.app)
     if options.diff:
         return _compare(options, cluster, app)
     listing = list_releases(cluster, app)
@@ -44,20 +44,20 @@ def history(options: argparse.Namespace) -> int:
         for release in listing.releases
     ]
     output.print_table(("RELEASE", "AGE", "STATE", "BY", "COMMIT", "CHANGE"), rows)
-    for line in _remarks(listing):
+    for line in _history_warnings(listing):
         output.warn(line)
     return EXIT_OK
 
 
-def _remarks(listing: ListReleasesReply) -> list[str]:
+def _history_warnings(listing: ListReleasesReply) -> list[str]:
     if not listing.releases:
         return [f"{listing.app.meta.name} has no releases yet; its next deploy records the first"]
-    failed = [
+    failed_releases = [
         release
         for release in listing.releases[:2]
         if release.message and (release is listing.releases[0] or release.rolled_back)
     ]
-    lines = [f"release {release.number} has failed: {release.message}" for release in failed[:1]]
+    lines = [f"release {release.number} has failed: {release.message}" for release in failed_releases[:1]]
     if (current := listing.releases[0]).message or not current.actor:
         lines += current.warnings
     if any(list(service.numbers) != [listing.app.release] for service in listing.services):
@@ -82,7 +82,7 @@ def rollback(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     number = release_number("--to", options.to) if options.to else 0
     cluster = connect(options)
-    app = _app_of(cluster, "rollback", options.app)
+    app = _resolve_app(cluster, "rollback", options.app)
     request = RollBackAppRequest(
         app=app, to_release=number, run_jobs=options.run_jobs, request_id=secrets.token_hex(13)
     )
@@ -97,12 +97,12 @@ def rollback(options: argparse.Namespace) -> int:
     return follow_rollback(cluster, reply, timeout_ms, sys.stderr if options.output == "json" else sys.stdout)
 
 
-def _app_of(cluster: Cluster, command: str, named: str) -> str:
-    if "/" in named:
-        message = f"it is for whole apps; for one service, run: fairway service {command} {named}"
-        raise CommandFailed(f"{command} {named}", message, EXIT_USAGE)
+def _resolve_app(cluster: Cluster, command: str, name: str) -> str:
+    if "/" in name:
+        message = f"it is for whole apps; for one service, run: fairway service {command} {name}"
+        raise CommandFailed(f"{command} {name}", message, EXIT_USAGE)
     require_level(cluster, command, RELEASES_LEVEL, "releases")
-    return or_app_here(cluster, command, [named] if named else [])[0]
+    return or_app_here(cluster, command, [name] if name else [])[0]
 
 
 def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
@@ -111,13 +111,13 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
     now = time.time_ns() // 1_000_000
     rows = [("App", app.meta.name)]
     for release in listing.releases[:1]:
-        by = f" by {release.actor}" * bool(release.actor)
+        actor_note = f" by {release.actor}" * bool(release.actor)
         age = humanize.age(release.meta.created_unix_ms, now)
-        rows.append(("Release", f"{release.number} ({format_state(release, app.release)}), {age} ago{by}"))
+        rows.append(("Release", f"{release.number} ({format_state(release, app.release)}), {age} ago{actor_note}"))
         rows += [("Commit", f"{format_commit(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
     if app.expires_unix_ms:
         left_ms = app.expires_unix_ms - now
-        when = f"in {humanize.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
-        rows.append(("Expires", f"{when}, with its volumes, unless it is deployed again"))
+        expiry = f"in {humanize.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
+        rows.append(("Expires", f"{expiry}, with its volumes, unless it is deployed again"))
     rows += [*(("Services", line) for line in describe_running(listing)), *(("URL", url) for url in listing.urls)]
     return [(label, escape_controls(text)) for label, text in rows]

@@ -32,8 +32,8 @@ from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text
 from spec.volumes.trash import in_trash, matches_id
 
-MEASURED_S_MAX = 2.0
-_ANONYMOUS = "Any data in its anonymous volumes will be"
+MEASURED_S_MAX = 2.0  # how long `down` waits for hosts to report the size of trashed volumes
+_ANONYMOUS_DATA_PREFIX = "Any data in its anonymous volumes will be"
 
 
 def rm(options: argparse.Namespace) -> int:
@@ -46,21 +46,25 @@ def rm(options: argparse.Namespace) -> int:
             _confirm_volumes(options, cluster, target)
     removed = []
     for target in options.targets:
-        found, trash_id = (
+        service_names, trash_id = (
             _remove_service(cluster, target) if "/" in target else _remove_app(cluster, target, options.volumes)
         )
-        removed += found
+        removed += service_names
         if options.output != "json":
-            print(f"Removing {target}: {', '.join(found) or 'it has no services'}")
-        print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS)
+            print(f"Removing {target}: {', '.join(service_names) or 'it has no services'}")
+        print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS_DATA_PREFIX)
     if options.output == "json":
         output.print_json({"services": removed})
     return EXIT_OK
 
 
-def _confirm_volumes(options: argparse.Namespace, cluster: Cluster, app: str, kept: Collection[str] = ()) -> None:
+def _confirm_volumes(
+    options: argparse.Namespace, cluster: Cluster, app: str, kept_volumes: Collection[str] = ()
+) -> None:
     volumes = (
-        volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.meta.name not in kept
+        volume
+        for volume in fetch(cluster, "volume", "").volumes
+        if volume.app == app and volume.meta.name not in kept_volumes
     )
     announce_removal(
         options, cluster, f"remove {app}", [volume for volume in volumes if not (volume.removing or in_trash(volume))]
@@ -71,11 +75,11 @@ def service_rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
     removed = []
     for target in resolve_all(cluster, "service rm", options.services):
-        found, trash_id = _remove_service(cluster, target)
-        removed += found
+        service_names, trash_id = _remove_service(cluster, target)
+        removed += service_names
         if options.output != "json":
             print(f"Removing {target}")
-        print_undo(trash_id, _ANONYMOUS)
+        print_undo(trash_id, _ANONYMOUS_DATA_PREFIX)
     if options.output == "json":
         output.print_json({"services": removed})
     return EXIT_OK
@@ -87,12 +91,14 @@ def _remove_service(cluster: Cluster, target: str) -> tuple[list[str], str]:
     return [target], cluster.ask(f"remove {target}").RemoveService(request).trash_id
 
 
-def _remove_app(cluster: Cluster, name: str, volumes: bool, kept: Collection[str] = ()) -> tuple[list[str], str]:
-    request = control_pb2.RemoveAppRequest(app=name, volumes=volumes, kept_volumes=kept)
+def _remove_app(
+    cluster: Cluster, name: str, volumes: bool, kept_volumes: Collection[str] = ()
+) -> tuple[list[str], str]:
+    request = control_pb2.RemoveAppRequest(app=name, volumes=volumes, kept_volumes=kept_volumes)
     try:
         reply = cluster.ask(f"remove {name}").RemoveApp(request)
     except CommandFailed as failure:
-        if failure.exit_code == EXIT_FAILED and (hint := _not_an_app(cluster, name)):
+        if failure.exit_code == EXIT_FAILED and (hint := _hint_if_not_app(cluster, name)):
             raise CommandFailed(f"remove {name}", hint) from failure
         raise
     for warning in reply.warnings:
@@ -100,20 +106,22 @@ def _remove_app(cluster: Cluster, name: str, volumes: bool, kept: Collection[str
     return [f"{name}/{service}" for service in reply.services], reply.trash_id
 
 
-def _not_an_app(cluster: Cluster, name: str) -> str:
+def _hint_if_not_app(cluster: Cluster, name: str) -> str:
     """Returns a hint if `name` is a service or task rather than an app, or else "". `rm` needs APP/SERVICE."""
     service, dot, number = name.rpartition(".")
     is_task = bool(dot) and number.isdecimal()
     views = list_services(cluster, f"remove {name}")
     if any(view.service.app == name for view in views):
         return ""
-    found = [full_name(view) for view in views if view.service.meta.name == (service if is_task else name)]
-    if not found:
+    matches = [full_name(view) for view in views if view.service.meta.name == (service if is_task else name)]
+    if not matches:
         return ""
     if is_task:
-        fewer = f"`fairway scale {found[0]}=N` changes how many there are"
-        return f"this is a task; `fairway restart {found[0]}.{number}` replaces it, {fewer}"
-    return f"there is no app {name!r}; did you mean its service? {' or '.join(f'fairway rm {name}' for name in found)}"
+        scale_hint = f"`fairway scale {matches[0]}=N` changes how many there are"
+        return f"this is a task; `fairway restart {matches[0]}.{number}` replaces it, {scale_hint}"
+    return (
+        f"there is no app {name!r}; did you mean its service? {' or '.join(f'fairway rm {name}' for name in matches)}"
+    )
 
 
 def _is_another_project(cluster: Cluster, operation: str, project: Project) -> bool:
@@ -142,25 +150,35 @@ def down(options: argparse.Namespace) -> int:
     spec = project.spec
     cluster = connect(options)
     operation = f"remove {spec.name}"
-    started = time.monotonic()
-    deployed = [view.service.meta.name for view in list_services(cluster, operation, spec.name)]
-    if deployed and (not set(deployed) & set(spec.services) or _is_another_project(cluster, operation, project)):
-        message = f"this app, with {', '.join(deployed)}, is another project's; `fairway rm {spec.name}` removes it"
+    started_s = time.monotonic()
+    deployed_services = [view.service.meta.name for view in list_services(cluster, operation, spec.name)]
+    if deployed_services and (
+        not set(deployed_services) & set(spec.services) or _is_another_project(cluster, operation, project)
+    ):
+        message = (
+            f"this app, with {', '.join(deployed_services)}, is another project's; `fairway rm {spec.name}` removes it"
+        )
         raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
-    kept = _volumes_of_paths(cluster, operation, project) if options.volumes else []
-    leftovers = _volumes_left(cluster, operation, spec, kept) if options.volumes and not deployed else []
-    if options.volumes and (deployed or leftovers):
-        _confirm_volumes(options, cluster, spec.name, kept)
-    removed, trash_id = _remove_app(cluster, spec.name, options.volumes, kept) if deployed or leftovers else ([], "")
+    kept_volumes = _bind_mount_volumes(cluster, operation, project) if options.volumes else []
+    leftover_volumes = (
+        _volumes_left(cluster, operation, spec, kept_volumes) if options.volumes and not deployed_services else []
+    )
+    if options.volumes and (deployed_services or leftover_volumes):
+        _confirm_volumes(options, cluster, spec.name, kept_volumes)
+    removed, trash_id = (
+        _remove_app(cluster, spec.name, options.volumes, kept_volumes)
+        if deployed_services or leftover_volumes
+        else ([], "")
+    )
     as_json = options.output == "json"
     if as_json:
         output.print_json({"services": removed})
-    elif leftovers:
-        print(f"{spec.name} is not running. Removing its volumes: {', '.join(leftovers)}")
+    elif leftover_volumes:
+        print(f"{spec.name} is not running. Removing its volumes: {', '.join(leftover_volumes)}")
     else:
         print(f"Removing {spec.name}: {', '.join(removed)}" if removed else f"{spec.name} is not running.")
-    if not (removed or leftovers) or options.detach:
-        print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS)
+    if not (removed or leftover_volumes) or options.detach:
+        print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS_DATA_PREFIX)
         return EXIT_OK
     with waiting(cluster, operation, timeout_ms, f"The removal continues; see: fairway ps {spec.name}") as wait:
         tasks = control_pb2.ListTasksRequest(app=spec.name)
@@ -169,26 +187,26 @@ def down(options: argparse.Namespace) -> int:
                 if not listing.services and not listing.tasks:
                     break
         if options.volumes:
-            wait.until(lambda: not _deletes_volumes(cluster, spec.name))
+            wait.until(lambda: not _is_deleting_volumes(cluster, spec.name))
     if not as_json:
-        print(f"Removed {spec.name} in {time.monotonic() - started:.1f}s.")
+        print(f"Removed {spec.name} in {time.monotonic() - started_s:.1f}s.")
     if trash_id and (names := _trashed_volumes(cluster, spec.name, trash_id)):
         print_undo(trash_id, f"The data of {names_text(names, 'volumes')} are")
     return EXIT_OK
 
 
-def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> list[str]:
+def _bind_mount_volumes(cluster: Cluster, operation: str, project: Project) -> list[str]:
     """Returns the volumes that replace bind mounts, and warns that they are kept, as Compose keeps such data.
 
     Returns none for a preview, which keeps no data, or for a cluster that is too old to keep them.
     """
     app = project.spec.name
-    named = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
+    mount_sources = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
     volumes = (volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and not in_trash(volume))
     names = sorted(
         name
         for volume in volumes
-        if (may_be_of_path(name := volume.meta.name) and name not in named) or volume.anonymous.files_digest
+        if (may_be_of_path(name := volume.meta.name) and name not in mount_sources) or volume.anonymous.files_digest
     )
     if not names or any(view.app.meta.name == app and view.app.lifetime_ms for view in list_apps(cluster)):
         return []
@@ -203,22 +221,24 @@ def _volumes_of_paths(cluster: Cluster, operation: str, project: Project) -> lis
 def _trashed_volumes(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     """Returns the volumes that a removal moved to the trash, after briefly waiting for hosts to drop unwritten ones."""
     with contextlib.suppress(WaitedTooLong):
-        for listed in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
-            entries = [entry for entry in listed if matches_id(entry.id, trash_id)]
+        for trash in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
+            entries = [entry for entry in trash if matches_id(entry.id, trash_id)]
             if all(entry.HasField("size_bytes") for entry in entries):
                 break
     return sorted(f"{app}/{entry.volume}" for entry in entries)
 
 
-def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec, kept: Collection[str]) -> list[str]:
+def _volumes_left(
+    cluster: Cluster, operation: str, spec: control_pb2.AppSpec, kept_volumes: Collection[str]
+) -> list[str]:
     """Returns the volume names of an app that is down. Raises CommandFailed if the file declares none of them."""
     volumes = fetch(cluster, "volume", "").volumes
-    left = [volume for volume in volumes if volume.app == spec.name and not volume.kept_until_unix_ms]
-    left = [volume for volume in left if volume.meta.name not in kept]
-    names = sorted(volume.meta.name for volume in left)
-    if left and not any(
+    remaining = [volume for volume in volumes if volume.app == spec.name and not volume.kept_until_unix_ms]
+    remaining = [volume for volume in remaining if volume.meta.name not in kept_volumes]
+    names = sorted(volume.meta.name for volume in remaining)
+    if remaining and not any(
         volume.seeded or volume.meta.name in spec.volumes or volume.anonymous.service in spec.services
-        for volume in left
+        for volume in remaining
     ):
         message = (
             f"its volumes {', '.join(names)} are not in this file; `fairway rm {spec.name} --volumes` removes them"
@@ -227,11 +247,13 @@ def _volumes_left(cluster: Cluster, operation: str, spec: control_pb2.AppSpec, k
     return names
 
 
-def _deletes_volumes(cluster: Cluster, app: str) -> bool:
+def _is_deleting_volumes(cluster: Cluster, app: str) -> bool:
     """Returns whether any of the app's volumes is still being deleted, which would block a new deploy.
 
     Ignores volumes with data on a host that is down, since that host may never return.
     """
-    down = {node.meta.id for node in list_nodes(cluster) if node.state == objects_pb2.NODE_STATE_DOWN}
+    down_node_ids = {node.meta.id for node in list_nodes(cluster) if node.state == objects_pb2.NODE_STATE_DOWN}
     removing = [volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.removing]
-    return any(down.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)]) for volume in removing)
+    return any(
+        down_node_ids.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)]) for volume in removing
+    )

@@ -36,19 +36,19 @@ def restart(options: argparse.Namespace) -> int:
     """Restarts the targets one at a time. Naming an app restarts all its services except jobs."""
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
-    requests, stopped = _expand(cluster, options.targets)
-    run = _Restart(options, cluster, timeout_ms, is_single=len(requests) == 1)
+    requests, stopped_services = _plan_restarts(cluster, options.targets)
+    restarter = _Restart(options, cluster, timeout_ms, is_single=len(requests) == 1)
     try:
-        code = start_services(options, cluster, by_app(stopped))
+        code = start_services(options, cluster, by_app(stopped_services))
         while requests and code == EXIT_OK:
-            code = run.send(requests.pop(0))
+            code = restarter.send(requests.pop(0))
     finally:
         if requests:
             output.warn(
                 f"no restart was requested for {', '.join(request.app or request.target for request in requests)}"
             )
-    if code == EXIT_OK and options.output == "json" and not run.is_single:
-        output.print_items(run.restarted)
+    if code == EXIT_OK and options.output == "json" and not restarter.is_single:
+        output.print_items(restarter.restarted)
     return code
 
 
@@ -77,7 +77,7 @@ class _Restart:
             if reply.started:
                 code = follow_change(self.options, self.cluster, "start", app, reply.started, reply.revision)
             while remaining and code == EXIT_OK:
-                step = self._await_turn(remaining[0])
+                step = self._wait_for_turn(remaining[0])
                 del remaining[0]
                 if step is not None:
                     code = self._follow_service(f"restart {app}/{step.service.meta.name}", step)
@@ -89,15 +89,15 @@ class _Restart:
             raise CommandFailed(failure.operation, message, failure.exit_code) from None
         return code
 
-    def _await_turn(self, service: objects_pb2.Service) -> control_pb2.RestartReply | None:
+    def _wait_for_turn(self, service: objects_pb2.Service) -> control_pb2.RestartReply | None:
         """Waits until the leader starts restarting the service. Returns None if it was stopped or removed meanwhile."""
         cluster = self.cluster
         operation = f"restart {service.app}"
         message = f"{service.app}/{service.meta.name}: its tasks are replaced"
         if self.options.detach:
             return control_pb2.RestartReply(service=service, message=f"{message} in turn")
-        continues = f"The restart continues; see: fairway ps {service.app}"
-        with waiting(cluster, operation, self.timeout_ms, continues) as wait:
+        interrupt_note = f"The restart continues; see: fairway ps {service.app}"
+        with waiting(cluster, operation, self.timeout_ms, interrupt_note) as wait:
             for app in wait.poll(lambda: fetch(cluster, "app", service.app).apps[0]):
                 if service.meta.name not in app.restart.waiting:
                     break
@@ -127,7 +127,7 @@ class _Restart:
         return _follow(self.cluster, operation, reply, self.timeout_ms, Live(sys.stderr if as_json else sys.stdout))
 
 
-def _expand(cluster: Cluster, targets: Sequence[str]) -> tuple[list[RestartRequest], list[objects_pb2.Service]]:
+def _plan_restarts(cluster: Cluster, targets: Sequence[str]) -> tuple[list[RestartRequest], list[objects_pb2.Service]]:
     """Returns the restart requests, and the stopped services to start first.
 
     An older cluster needs one request per service of an app. A service or task takes precedence over an app of the same
@@ -161,22 +161,22 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     if not reply.task_name:
         names = frozenset({service.meta.name})
-        following = FollowedRollout(operation, tasks, reply.revision, names, names)
-        return following.follow(cluster, timeout_ms, live, f"Restarted {service.app}/{service.meta.name}")
-    started = time.monotonic()
+        rollout = FollowedRollout(operation, tasks, reply.revision, names, names)
+        return rollout.follow(cluster, timeout_ms, live, f"Restarted {service.app}/{service.meta.name}")
+    started_s = time.monotonic()
     with waiting(cluster, operation, timeout_ms, f"The restart continues; see: fairway ps {service.app}") as wait:
         for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
                 raise CommandFailed(operation, f"{service.app}/{service.meta.name} was removed meanwhile", EXIT_REMOVED)
-            if _runs(listing, reply.task_name):
-                print(f"Restarted in {time.monotonic() - started:.1f}s.", file=live.stream)
+            if _has_ready_task(listing, reply.task_name):
+                print(f"Restarted in {time.monotonic() - started_s:.1f}s.", file=live.stream)
                 return EXIT_OK
     raise AssertionError("a watch goes on until its time is over")
 
 
-def _runs(listing: control_pb2.ListTasksReply, name: str) -> bool:
+def _has_ready_task(listing: control_pb2.ListTasksReply, name: str) -> bool:
     """Returns whether the slot has a ready task that is meant to keep running."""
     slot_tasks = [task for task in listing.tasks if task.meta.name == name]
     return any(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in slot_tasks)
@@ -214,8 +214,8 @@ def _means_services(options: argparse.Namespace) -> bool:
 def _stop_tasks(options: argparse.Namespace) -> int:
     grace_ms = 0  # 0 selects the service's own grace period
     if options.time:
-        at_once = options.time.strip() in ("0", "0s")
-        grace_ms = 1 if at_once else option_duration_ms("--time", options.time)
+        is_immediate = options.time.strip() in ("0", "0s")
+        grace_ms = 1 if is_immediate else option_duration_ms("--time", options.time)
     cluster = connect(options)
     stopped = []
     for target in resolve_all(cluster, "stop", options.tasks):

@@ -25,15 +25,23 @@ from spec.http.routes import match_text
 def ls(options: argparse.Namespace) -> int:
     return output.print_list(
         options,
-        _routes(options).routes,
+        _list_routes(options).routes,
         lambda view: view.name,
         ["HOST", "MATCH", "ROUTE", "TO", "TLS", "MESSAGE"],
-        lambda view: [view.host, match_text(view.route), view.name, _action(view), _tls(view), view.problem],
+        lambda view: [
+            view.host,
+            match_text(view.route),
+            view.name,
+            _format_action(view),
+            _format_tls(view),
+            view.problem,
+        ],
         lambda view: view.tenant,
     )
 
 
 def test(options: argparse.Namespace) -> int:
+    """Prints which route would handle a request. Returns EXIT_FOUND_BROKEN if none would."""
     try:
         url = urlsplit(options.url if "://" in options.url else f"http://{options.url}")
         if (
@@ -49,25 +57,26 @@ def test(options: argparse.Namespace) -> int:
     }
     query = dict(reversed(parse_qsl(url.query, keep_blank_values=True)))
     host = url.hostname.removesuffix(".")
-    listed = _routes(options, host)
-    names = names_covering(host)
-    routes = listed.routes
-    views = next(filter(None, ([view for view in routes if view.host == name] for name in names)), [])
-    tcp = _tcp_route(routes, views, names, url.scheme)
+    listing = _list_routes(options, host)
+    covering_names = names_covering(host)
+    routes = listing.routes
+    routes_per_name = ([view for view in routes if view.host == name] for name in covering_names)
+    views = next(filter(None, routes_per_name), [])  # the routes of the most specific name that has any
+    tcp_view = _tcp_route(routes, views, covering_names, url.scheme)
     views = [view for view in views if not view.route.HasField("tcp")]
     path = decided_as([view.route for view in views], url.path or "/")
     request = Request(options.method.upper(), path or "", headers | {"x-forwarded-proto": url.scheme}, query)
     skipped: list[dict[str, str]] = []
-    matched = None
+    matched_view = None
     outcome = f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
-    if listed.served_by_others:
+    if listing.served_by_others:
         views = []
         outcome = "not one of your routes: this host name belongs to another tenant or app"
-    elif tcp is not None:
+    elif tcp_view is not None:
         views = []
-        matched = tcp
-        outcome = f"TCP to {_action(tcp)}" if url.scheme == "https" else "redirect 308 to HTTPS"
-    elif url.scheme == "https" and not any(_has_https(view) and view.host in names for view in routes):
+        matched_view = tcp_view
+        outcome = f"TCP to {_format_action(tcp_view)}" if url.scheme == "https" else "redirect 308 to HTTPS"
+    elif url.scheme == "https" and not any(_has_https(view) and view.host in covering_names for view in routes):
         views = []
         outcome = "no connection: no route has tls for this host name"
     elif path is None:
@@ -76,34 +85,38 @@ def test(options: argparse.Namespace) -> int:
     for view in views:
         if not (reason := mismatch(view.route, request)):
             to_https = view.tls and url.scheme == "http" and not view.route.allow_http
-            matched = view
-            outcome = "redirect 308 to HTTPS" if to_https else _action(view)
+            matched_view = view
+            outcome = "redirect 308 to HTTPS" if to_https else _format_action(view)
             full_url = f"{url.scheme}://{url.netloc}{url.path or '/'}{'?' if url.query else ''}{url.query}"
             if not to_https and (rule := redirect_of(view.route, full_url)):
                 outcome = f"redirect to {rule.replacement}, since the URL matches {rule.pattern}"
             break
         skipped.append({"route": view.name, "reason": reason})
     if options.output == "json":
-        output.print_json({"route": matched and output.plain(matched), "outcome": outcome, "skipped": skipped})
+        output.print_json(
+            {"route": matched_view and output.plain(matched_view), "outcome": outcome, "skipped": skipped}
+        )
     else:
-        _print_test(matched, outcome, skipped)
-    return EXIT_OK if matched is not None else EXIT_FOUND_BROKEN
+        _print_test(matched_view, outcome, skipped)
+    return EXIT_OK if matched_view is not None else EXIT_FOUND_BROKEN
 
 
 def _tcp_route(
-    every: Sequence[http.RouteView], own: Sequence[http.RouteView], names: Sequence[str], scheme: str
+    all_routes: Sequence[http.RouteView], host_routes: Sequence[http.RouteView], names: Sequence[str], scheme: str
 ) -> http.RouteView | None:
     """Returns the TCP route that accepts the connection, or redirects it if it is plain HTTP, or None.
 
-    `own` holds the routes of the most specific matching host name.
+    `host_routes` holds the routes of the most specific matching host name.
     """
     if scheme == "http":
-        first = own[0] if len(own) == 1 else None
+        candidate = host_routes[0] if len(host_routes) == 1 else None
     else:
-        first = next((view for name in names for view in every if view.host == name and view.tls), None)
-        if first is not None and any(view.host != first.host and _app_of(view) != _app_of(first) for view in own):
+        candidate = next((view for name in names for view in all_routes if view.host == name and view.tls), None)
+        if candidate is not None and any(
+            view.host != candidate.host and _app_of(view) != _app_of(candidate) for view in host_routes
+        ):
             return None  # a wildcard never captures another app's host name
-    return first if first is not None and first.route.HasField("tcp") else None
+    return candidate if candidate is not None and candidate.route.HasField("tcp") else None
 
 
 def _has_https(view: http.RouteView) -> bool:
@@ -114,19 +127,21 @@ def _app_of(view: http.RouteView) -> str:
     return view.name.rsplit("/", 2)[0]
 
 
-def _print_test(taken: http.RouteView | None, outcome: str, skipped: Sequence[dict[str, str]]) -> None:
+def _print_test(matched: http.RouteView | None, outcome: str, skipped: Sequence[dict[str, str]]) -> None:
     lines = [f"skipped  {entry['route']}: {entry['reason']}" for entry in skipped]
-    if taken is not None:
-        lines.append(f"route    {taken.name}: {taken.host} {match_text(taken.route)}")
-        lines += [f"tasks    {backend.service}: {', '.join(backend.addresses) or 'none'}" for backend in taken.backends]
-        lines += [f"problem  {taken.problem}"] if taken.problem else []
+    if matched is not None:
+        lines.append(f"route    {matched.name}: {matched.host} {match_text(matched.route)}")
+        lines += [
+            f"tasks    {backend.service}: {', '.join(backend.addresses) or 'none'}" for backend in matched.backends
+        ]
+        lines += [f"problem  {matched.problem}"] if matched.problem else []
     print("\n".join([*lines, f"result   {outcome}"]))
 
 
 def logs(options: argparse.Namespace) -> int:
     if not 0 < options.tail < 1 << 31:
         raise CommandFailed("read the access log", "--tail must be from 1 to 1000", EXIT_USAGE)
-    for line in _traffic(options, http.ReadTrafficRequest(prefix=options.prefix, log_lines=options.tail)).log:
+    for line in _read_traffic(options, http.ReadTrafficRequest(prefix=options.prefix, log_lines=options.tail)).log:
         print(json.dumps(json.loads(line)))
     return EXIT_OK
 
@@ -144,9 +159,11 @@ def retry(options: argparse.Namespace) -> int:
 def ca(options: argparse.Namespace) -> int:
     cluster = connect(options)
     operation = "read the CA for routes"
-    stored = fetch(cluster, "cluster", "").clusters[0]
-    if stored.feature_level < ACCESS_LEVEL:
-        reply = RouteCaReply(current=RouteCa(certificate_pem=stored.ca_certificate_pem.decode(), is_cluster_ca=True))
+    cluster_state = fetch(cluster, "cluster", "").clusters[0]
+    if cluster_state.feature_level < ACCESS_LEVEL:
+        reply = RouteCaReply(
+            current=RouteCa(certificate_pem=cluster_state.ca_certificate_pem.decode(), is_cluster_ca=True)
+        )
     else:
         reply = cluster.read(operation).GetRouteCa(GetRouteCaRequest())
     return output.print_result(options, reply, (reply.current.certificate_pem + reply.next.certificate_pem).rstrip())
@@ -154,19 +171,25 @@ def ca(options: argparse.Namespace) -> int:
 
 def rotate_ca(options: argparse.Namespace) -> int:
     operation = "rotate the CA for routes"
-    request = RotateRouteCaRequest
+    request_type = RotateRouteCaRequest
     prepares = bool(options.domain or options.any_domain or options.now)
     if prepares + options.finish + options.cancel > 1:
         raise CommandFailed(operation, "--finish and --cancel take no other option", EXIT_USAGE)
     if options.domain and options.any_domain:
         raise CommandFailed(operation, "--domain and --any-domain exclude each other", EXIT_USAGE)
     cluster = connect(options)
-    step = request.STEP_FINISH if options.finish else request.STEP_CANCEL if options.cancel else request.STEP_PREPARE
+    step = (
+        request_type.STEP_FINISH
+        if options.finish
+        else request_type.STEP_CANCEL
+        if options.cancel
+        else request_type.STEP_PREPARE
+    )
     reply = cluster.ask(operation).RotateRouteCa(
-        request(step=step, domains=options.domain, any_domain=options.any_domain)
+        request_type(step=step, domains=options.domain, any_domain=options.any_domain)
     )
     if options.now:
-        reply = cluster.ask(operation).RotateRouteCa(request(step=request.STEP_FINISH))
+        reply = cluster.ask(operation).RotateRouteCa(request_type(step=request_type.STEP_FINISH))
     if reply.HasField("next"):
         text = (
             f"Prepared a CA for {', '.join(reply.next.domains) or 'any domain'}. `fairway route ca` prints it with the "
@@ -185,7 +208,7 @@ def rotate_ca(options: argparse.Namespace) -> int:
 def stats(options: argparse.Namespace) -> int:
     flows = [
         flow
-        for flow in _traffic(options, http.ReadTrafficRequest()).routes
+        for flow in _read_traffic(options, http.ReadTrafficRequest()).routes
         if not options.targets or any(f"/{name}/" in f"/{flow.service}/" for name in options.targets)
     ]
     if options.output == "json":
@@ -213,7 +236,7 @@ def _percentile(flow: http.RouteTraffic, share: float) -> str:
     return f"<{duration_text(min(bound for bound, count in flow.within_ms.items() if count >= share * total))}"
 
 
-def _action(view: http.RouteView) -> str:
+def _format_action(view: http.RouteView) -> str:
     if view.route.HasField("redirect"):
         return f"redirect {view.route.redirect.status or 302}"
     if view.route.HasField("respond"):
@@ -226,18 +249,18 @@ def _action(view: http.RouteView) -> str:
     )
 
 
-def _tls(view: http.RouteView) -> str:
+def _format_tls(view: http.RouteView) -> str:
     until = time.strftime(" until %Y-%m-%d", time.gmtime(view.expires_unix_ms / 1000)) if view.expires_unix_ms else ""
     return view.tls + until or "-"
 
 
-def _routes(options: argparse.Namespace, test_host: str = "") -> http.ListRoutesReply:
+def _list_routes(options: argparse.Namespace, test_host: str = "") -> http.ListRoutesReply:
     request = http.ListRoutesRequest(test_host=test_host)
     reply: http.ListRoutesReply = connect(options).read("list routes").ListRoutes(request)
     return reply
 
 
-def _traffic(options: argparse.Namespace, request: http.ReadTrafficRequest) -> http.ReadTrafficReply:
+def _read_traffic(options: argparse.Namespace, request: http.ReadTrafficRequest) -> http.ReadTrafficReply:
     reply = connect(options).read("ask the proxies").ReadTraffic(request)
     for host in sorted(reply.silent):
         output.warn(f"{host} did not answer; its requests are missing")

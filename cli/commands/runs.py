@@ -40,8 +40,10 @@ def cancel(options: argparse.Namespace) -> int:
     request = ListTasksRequest(app=reply.service.app, all=True)
     with waiting(cluster, operation, timeout_ms, f"Its tasks are still stopping; see: fairway ps {name}") as wait:
         for listing in watch_tasks(cluster, operation, request, wait.deadline_s):
-            own = (task for task in listing.tasks if task.service_id == reply.service.meta.id)
-            if listing.revision >= reply.revision and not any(task.interrupted and not ended(task) for task in own):
+            job_tasks = (task for task in listing.tasks if task.service_id == reply.service.meta.id)
+            if listing.revision >= reply.revision and not any(
+                task.interrupted and not ended(task) for task in job_tasks
+            ):
                 break
     return EXIT_OK
 
@@ -53,7 +55,7 @@ def _parse_run(text: str) -> int:
 
 
 def task_ids_of_run(cluster: Cluster, name: str, text: str) -> list[str]:
-    """Returns the task IDs of one run of a service, including retries. Raises CommandFailed."""
+    """Returns the task IDs of one run of a service, including retries. Raises CommandFailed if it has none."""
     operation = f"find run {text} of {name}"
     service = one_service(cluster, operation, name).service
     request = ListTasksRequest(app=service.app, service=service.meta.name, all=True)

@@ -37,11 +37,11 @@ def ls(options: argparse.Namespace) -> int:
 
 def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     service = view.service
-    published = ", ".join(format_port(port) for port in service.spec.ports if port.published)
-    changed = humanize.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
+    ports = ", ".join(format_port(port) for port in service.spec.ports if port.published)
+    age = humanize.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
     tasks = "stopped" if service.stopped else f"{view.ready} ready, {format_desired_count(service.spec)}"
     tasks += ", paused" * service.schedule_paused + ", to be removed" * service.transition.retiring
-    return full_name(view), tasks, service.spec.container.image, published or "-", changed
+    return full_name(view), tasks, service.spec.container.image, ports or "-", age
 
 
 def history(options: argparse.Namespace) -> int:
@@ -50,7 +50,7 @@ def history(options: argparse.Namespace) -> int:
     service = one_service(cluster, f"look up {name}", name).service
     if options.output == "json":
         revisions = [output.plain(revision) for revision in service.revisions]
-        present = objects_pb2.Revision(
+        current_revision = objects_pb2.Revision(
             generation=service.generation,
             spec=service.spec,
             image_digest=service.image_digest,
@@ -60,15 +60,15 @@ def history(options: argparse.Namespace) -> int:
             back_to=service.rollout.back_to,
             actor=_actor_of(service),
         )
-        output.print_json([*revisions, output.plain(present)])
+        output.print_json([*revisions, output.plain(current_revision)])
         return EXIT_OK
     request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
     replies = pages(cluster.read(f"list tasks of {name}").ListTasks, request, TASKS_PER_PAGE)
-    failing = [task for reply in replies for task in reply.tasks if _is_failing(task, service)]
-    rows = history_rows(service, time.time_ns() // 1_000_000, failing=bool(failing))
+    failing_tasks = [task for reply in replies for task in reply.tasks if _is_failing(task, service)]
+    rows = history_rows(service, time.time_ns() // 1_000_000, failing=bool(failing_tasks))
     output.print_table(("REVISION", "AGE", "STATE", "IMAGE", "BY", "CHANGE"), rows)
-    if failing:
-        output.warn(f"{failing[0].meta.name} {reason(failing[0])}")
+    if failing_tasks:
+        output.warn(f"{failing_tasks[0].meta.name} {reason(failing_tasks[0])}")
     return EXIT_OK
 
 
@@ -125,9 +125,12 @@ def pause(options: argparse.Namespace) -> int:
     return _steer(options, _Request(service=options.service, action=_Request.PAUSE), "")
 
 
-def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest, done: str) -> int:
-    """Sends a rollout action and waits for its result. `done` is the success message; an empty one skips the wait."""
-    timeout_ms = option_duration_ms("--timeout", options.timeout) if done else 0
+def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest, success_prefix: str) -> int:
+    """Sends a rollout action and waits for its result.
+
+    `success_prefix` begins the success message. If it is empty, this does not wait.
+    """
+    timeout_ms = option_duration_ms("--timeout", options.timeout) if success_prefix else 0
     cluster = connect(options)
     action = _Request.Action.Name(request.action).lower().replace("roll_back", "rollback")
     operation = f"{action} {request.service}"
@@ -141,13 +144,16 @@ def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest
         print(reply.message)
     for warning in reply.warnings:
         output.warn(warning)
-    if not done or options.detach or service.stopped or is_job(service):
+    if not success_prefix or options.detach or service.stopped or is_job(service):
         return EXIT_OK
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
-    going_back = request.action in (_Request.ROLL_BACK, _Request.ABORT)
-    following = FollowedRollout(
-        operation, tasks, reply.revision, frozenset() if going_back else {service.meta.name}, {service.meta.name}
+    is_rollback = request.action in (_Request.ROLL_BACK, _Request.ABORT)
+    rollout = FollowedRollout(
+        operation, tasks, reply.revision, frozenset() if is_rollback else {service.meta.name}, {service.meta.name}
     )
-    return following.follow(
-        cluster, timeout_ms, Live(sys.stderr if as_json else sys.stdout), f"{done} {service.app}/{service.meta.name}"
+    return rollout.follow(
+        cluster,
+        timeout_ms,
+        Live(sys.stderr if as_json else sys.stdout),
+        f"{success_prefix} {service.app}/{service.meta.name}",
     )

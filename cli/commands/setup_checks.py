@@ -20,40 +20,40 @@ VOTES_MS_MAX = 60_000
 def wait_for_votes(cluster: Cluster) -> None:
     """Waits until the expected number of hosts vote. A host can join and still be unreachable for consensus."""
     operation = "give the new hosts their votes"
-    continues = "The leader keeps trying; see `fairway raft status`"
-    with waiting(cluster, operation, VOTES_MS_MAX, continues) as wait:
+    interrupt_note = "The leader keeps trying; see `fairway raft status`"
+    with waiting(cluster, operation, VOTES_MS_MAX, interrupt_note) as wait:
         for state in wait.poll(lambda: cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())):
-            up = (node for node in state.nodes if node.state != objects_pb2.NODE_STATE_DOWN)
-            candidates = [node for node in up if node.role == objects_pb2.NODE_ROLE_VOTER]
-            without = [node for node in candidates if node.meta.id not in state.voters]
-            votes = sum(node.meta.id in state.voters for node in state.nodes)
-            if not without or votes >= wanted_count(len(candidates)):
+            live_nodes = (node for node in state.nodes if node.state != objects_pb2.NODE_STATE_DOWN)
+            candidates = [node for node in live_nodes if node.role == objects_pb2.NODE_ROLE_VOTER]
+            non_voting = [node for node in candidates if node.meta.id not in state.voters]
+            vote_count = sum(node.meta.id in state.voters for node in state.nodes)
+            if not non_voting or vote_count >= wanted_count(len(candidates)):
                 break
-            names = names_text([node.meta.name for node in without], "hosts")
-            problem = f"no vote yet for {names}; the leader must reach TCP port {without[0].raft_port} of each"
-            wait.unfinished = f"{problem}. {continues}"
-    if without and votes == 1:
+            names = names_text([node.meta.name for node in non_voting], "hosts")
+            problem = f"no vote yet for {names}; the leader must reach TCP port {non_voting[0].raft_port} of each"
+            wait.unfinished = f"{problem}. {interrupt_note}"
+    if non_voting and vote_count == 1:
         output.warn(
-            f"of two voters only one votes: {without[0].meta.name} has no current copy of the cluster's state and "
+            f"of two voters only one votes: {non_voting[0].meta.name} has no current copy of the cluster's state and "
             "cannot take over. Add a third, or keep backups (`fairway cluster export`)"
         )
-    elif without and votes > len(candidates) - len(without):
+    elif non_voting and vote_count > len(candidates) - len(non_voting):
         output.warn("a voter is down; another host gets its vote after some minutes, or once you remove it")
 
 
-def cluster_differences(cluster: objects_pb2.Cluster, asked: control_pb2.InitialiseRequest) -> Iterator[str]:
+def cluster_differences(cluster: objects_pb2.Cluster, request: control_pb2.InitialiseRequest) -> Iterator[str]:
     """Yields a message for each option of a repeated `init` that differs from the existing cluster."""
-    if asked.strict and not cluster.strict:
+    if request.strict and not cluster.strict:
         yield "the cluster is not strict; `fairway strict` changes that"
-    if asked.network.encryption == ENCRYPTIONS["wireguard"] != cluster.network.encryption:
+    if request.network.encryption == ENCRYPTIONS["wireguard"] != cluster.network.encryption:
         yield "the cluster does not encrypt; `fairway network encryption set wireguard` changes that"
     for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool")):
-        wanted = getattr(asked.network, field)
+        requested = getattr(request.network, field)
         actual = getattr(cluster.network, field)
-        if not wanted or _contains(actual, wanted):  # it may have grown since
+        if not requested or _contains(actual, requested):  # it may have grown since
             continue
-        if _contains(wanted, actual):
-            yield f"the cluster has --{option} {actual}; `fairway network grow --{option} {wanted}` changes that"
+        if _contains(requested, actual):
+            yield f"the cluster has --{option} {actual}; `fairway network grow --{option} {requested}` changes that"
         else:
             yield (
                 f"the cluster keeps --{option} {actual}. If it holds nothing that you need, end it with "

@@ -37,15 +37,15 @@ def show(options: argparse.Namespace) -> int:
     tasks_request = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name)
     reply = cluster.read(f"show {name}").ListTasks(tasks_request)
     tasks = sorted(reply.tasks, key=lambda task: task.slot)
-    known = problems_if_known(cluster, service.meta.id)
-    problems = known.problems if known is not None else ()
-    state = service_state(view, known)
+    problem_report = problems_if_known(cluster, service.meta.id)
+    problems = problem_report.problems if problem_report is not None else ()
+    state = service_state(view, problem_report)
     if options.output == "json":
         lists = {"tasks": list(map(output.plain, tasks)), "problems": list(map(output.plain, problems))}
         output.print_json({**output.plain(view), "state": state, **lists})
         return EXIT_OK
-    first, *rest = describe(view)
-    print_details([first, ("State", state), ("Release", _format_releases(cluster, service)), *rest], 14)
+    title_row, *other_rows = describe(view)
+    print_details([title_row, ("State", state), ("Release", _format_releases(cluster, service)), *other_rows], 14)
     if tasks:
         print()
         print_tasks(tasks, reply.nodes, wide=False)
@@ -95,7 +95,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         f"{humanize.size(resources.memory_reserved_bytes)} memory" if resources.memory_reserved_bytes else "",
     ]
     rows = [
-        ("Service", f"{service.app}/{service.meta.name}" + _leaving_note(service)),
+        ("Service", f"{service.app}/{service.meta.name}" + _removal_note(service)),
         ("Id", service.meta.id),
         ("Image", container.image + (f" ({service.image_digest})" if service.image_digest else "")),
         ("Command", " ".join([*container.entrypoint.values, *container.command.values])),
@@ -145,8 +145,8 @@ def format_budget(budget: objects_pb2.DisruptionBudget) -> str:
     if bound is None:
         return ""
     amount = getattr(budget, bound)
-    word = "max_unavailable" if bound.startswith("unavailable") else "min_available"
-    return f"{word} {amount / 10_000:g}%" if bound.endswith("_millionths") else f"{word} {amount}"
+    key = "max_unavailable" if bound.startswith("unavailable") else "min_available"
+    return f"{key} {amount / 10_000:g}%" if bound.endswith("_millionths") else f"{key} {amount}"
 
 
 def format_revision(service: objects_pb2.Service) -> str:
@@ -169,13 +169,15 @@ def format_balance(balance: objects_pb2.Balance) -> str:
 
 def format_mount(mount: objects_pb2.Mount, hosts: Mapping[str, str]) -> str:
     """Formats a mount, such as "data at /var/lib/data (on host-2) (read-only)". `hosts` maps volumes to hosts."""
-    kinds = {objects_pb2.Mount.KIND_TMPFS: "tmpfs", objects_pb2.Mount.KIND_BIND: mount.source}
-    kinds[objects_pb2.Mount.KIND_SHIPPED] = mount.shipped.source
-    source = kinds.get(mount.kind, mount.source or "a new volume") + (f"/{mount.subpath}" if mount.subpath else "")
-    place = (
+    source_by_kind = {objects_pb2.Mount.KIND_TMPFS: "tmpfs", objects_pb2.Mount.KIND_BIND: mount.source}
+    source_by_kind[objects_pb2.Mount.KIND_SHIPPED] = mount.shipped.source
+    source = source_by_kind.get(mount.kind, mount.source or "a new volume") + (
+        f"/{mount.subpath}" if mount.subpath else ""
+    )
+    host_note = (
         f" (on {hosts[mount.source]})" if mount.kind == objects_pb2.Mount.KIND_VOLUME and mount.source in hosts else ""
     )
-    return f"{source} at {mount.target}{place}" + (" (read-only)" if mount.read_only else "")
+    return f"{source} at {mount.target}{host_note}" + (" (read-only)" if mount.read_only else "")
 
 
 def with_ipv6(address: str, view: control_pb2.ServiceView) -> str:
@@ -186,10 +188,10 @@ def with_ipv6(address: str, view: control_pb2.ServiceView) -> str:
 def _format_endpoint(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceView) -> str:
     weight = f" (weight {endpoint.weight})" if endpoint.weight else ""
     states = ((endpoint.standby, " (standby)"), (not endpoint.ready, " (not ready)"), (endpoint.primary, " (primary)"))
-    return with_ipv6(endpoint.address, view) + weight + next((text for holds, text in states if holds), "")
+    return with_ipv6(endpoint.address, view) + weight + next((text for applies, text in states if applies), "")
 
 
-def _leaving_note(service: objects_pb2.Service) -> str:
+def _removal_note(service: objects_pb2.Service) -> str:
     if service.transition.retiring:
         return " (no longer in its app; removed when a release has worked)"
     return " (removing)" if service.removing else ""

@@ -1,4 +1,4 @@
-"""Drops a host that this machine removes from the stored SSH context in use.
+"""Removes a host's URLs from the SSH context in use when this machine removes that host from the cluster.
 
 A cluster reports the addresses of its API, but cannot know how its users reach it by ssh.
 """
@@ -19,7 +19,10 @@ from proto.control_pb2 import ListNodesRequest, LocalStatusRequest
 
 @contextlib.contextmanager
 def forgetting_host(cluster: Cluster, operation: str, host: str) -> Iterator[None]:
-    """Surrounds the removal of a host, and then drops its URLs. It would still answer there, without a cluster."""
+    """Wraps the removal of a host, and afterwards removes its URLs from the context.
+
+    Otherwise, commands could still reach the removed host, which no longer belongs to a cluster.
+    """
     if (context := _stored_context(cluster)) is None:
         yield
         return

@@ -9,14 +9,14 @@ from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, standalone_pb2
 
 
-def create(options: argparse.Namespace, more: standalone_pb2.StandalonePart | None = None) -> int:
+def create(options: argparse.Namespace, extra_fields: standalone_pb2.StandalonePart | None = None) -> int:
     cluster = connect(options)
     kind = _kind(options)
     for name in options.names:
         part = standalone_pb2.StandalonePart(
             name=name, network=kind == "network", internal=getattr(options, "internal", False), labels=_labels(options)
         )
-        part.MergeFrom(more or standalone_pb2.StandalonePart())
+        part.MergeFrom(extra_fields or standalone_pb2.StandalonePart())
         request = control_pb2.CreatePartRequest(part=part)
         cluster.call(
             f"create {kind} {name}",

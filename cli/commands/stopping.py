@@ -34,6 +34,7 @@ def start_services(options: argparse.Namespace, cluster: Cluster, requests: Sequ
 
 
 def by_app(services: Iterable[Service]) -> list[ServicesRequest]:
+    """Groups services into one request per app."""
     requests: dict[str, ServicesRequest] = {}
     for service in services:
         requests.setdefault(service.app, ServicesRequest(app=service.app)).names.append(service.meta.name)
@@ -88,14 +89,14 @@ def follow_change(
     options: argparse.Namespace, cluster: Cluster, verb: str, app: str, names: Sequence[str], revision: int
 ) -> int:
     """Prints which services stop or start, and waits for them unless --detach is given. Returns the exit code."""
-    stops = verb == "stop"
+    is_stop = verb == "stop"
     stream = sys.stderr if options.output == "json" else sys.stdout
-    in_progress, done = ("Stopping", "Stopped") if stops else ("Starting", "Started")
-    print(f"{in_progress} {app}: {', '.join(names)}", file=stream)
+    progress_verb, done_verb = ("Stopping", "Stopped") if is_stop else ("Starting", "Started")
+    print(f"{progress_verb} {app}: {', '.join(names)}", file=stream)
     if options.detach:
         return EXIT_OK
     tasks = ListTasksRequest(app=app, all=True)
-    following = FollowedRollout(
-        f"{verb} {app}", tasks, revision, services=names, unproven=names, only_services=True, stops=stops
+    rollout = FollowedRollout(
+        f"{verb} {app}", tasks, revision, services=names, unproven=names, only_services=True, stops=is_stop
     )
-    return following.follow(cluster, option_duration_ms("--timeout", options.timeout), Live(stream), done)
+    return rollout.follow(cluster, option_duration_ms("--timeout", options.timeout), Live(stream), done_verb)

@@ -19,22 +19,23 @@ from spec.volumes.storage import format_driver, format_state, full_name
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
 ADVISED_MAX = 10  # lines of advice printed below the table of volumes
-_ANONYMOUS = "@"
-_ONE_FOR_EACH_HOST = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
+_ANONYMOUS_KEY = "@"  # marks the lookup key of a service's anonymous volumes
+_GLOBAL_KINDS = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
 
 
 def ls_volumes(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    volumes = _of_app(fetch(cluster, "volume", "").volumes, options.app)
+    volumes = _filter_by_app(fetch(cluster, "volume", "").volumes, options.app)
     as_table = not options.quiet and options.output != "json"
     hosts = {node.meta.id: node.meta.name for node in list_nodes(cluster)} if as_table else {}
     users: dict[tuple[str, ...], list[str]] = {}
-    for service in (view.service for view in (list_services(cluster, "list volumes") if as_table else ())):
-        users[service.meta.tenant, service.app, service.meta.name, _ANONYMOUS] = [service.meta.name]
+    views = list_services(cluster, "list volumes") if as_table else ()
+    for service in (view.service for view in views):
+        users[service.meta.tenant, service.app, service.meta.name, _ANONYMOUS_KEY] = [service.meta.name]
         for mount in service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
                 external = service.spec.external_volumes.get(mount.source)
-                per_slot = service.spec.HasField("stateful") or service.spec.kind in _ONE_FOR_EACH_HOST
+                per_slot = service.spec.HasField("stateful") or service.spec.kind in _GLOBAL_KINDS
                 key = (external,) if external else (service.meta.tenant, service.app, mount.source + ".*" * per_slot)
                 users.setdefault(key, []).append(service.meta.name)
     now = time.time_ns() // 1_000_000
@@ -53,8 +54,9 @@ def ls_volumes(options: argparse.Namespace) -> int:
 
     headings = ("VOLUME", "HOST", "USED BY", "AGE", "DRIVER", "SIZE", "COPIES", "MESSAGE")
     code = output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
-    advised = [(volume, problem) for volume in volumes for problem in volume.problems if problem.advice and as_table]
-    for volume, problem in [entry for entry in advised if entry[1].level == VolumeProblem.LEVEL_ERROR][:ADVISED_MAX]:
+    problems = [(volume, problem) for volume in volumes for problem in volume.problems if problem.advice and as_table]
+    errors = [(volume, problem) for volume, problem in problems if problem.level == VolumeProblem.LEVEL_ERROR]
+    for volume, problem in errors[:ADVISED_MAX]:
         output.warn(f"volume {full_name(volume)}: {advice_in(volume.meta.tenant, problem.advice)}")
     return code
 
@@ -62,18 +64,19 @@ def ls_volumes(options: argparse.Namespace) -> int:
 def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
     """Returns the keys by which services refer to a volume: its ID, its name, or NAME.* for per-slot volumes."""
     if volume.HasField("anonymous"):
-        return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS)]
+        return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS_KEY)]
     stem, _, slot = volume.meta.name.rpartition(".")
-    slots = f"{stem}.*" if slot.isdecimal() else "" if volume.node_id else f"{volume.meta.name}.*"
-    return [(volume.meta.id,), *((volume.meta.tenant, volume.app, name) for name in (volume.meta.name, slots))]
+    slot_pattern = f"{stem}.*" if slot.isdecimal() else "" if volume.node_id else f"{volume.meta.name}.*"
+    return [(volume.meta.id,), *((volume.meta.tenant, volume.app, name) for name in (volume.meta.name, slot_pattern))]
 
 
 def ls_networks(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    networks = _of_app(fetch(cluster, "network", "").networks, options.app)
+    networks = _filter_by_app(fetch(cluster, "network", "").networks, options.app)
     as_table = not options.quiet and options.output != "json"
     users: dict[tuple[str, str, str], list[str]] = {}
-    for service in (view.service for view in (list_services(cluster, "list networks") if as_table else ())):
+    views = list_services(cluster, "list networks") if as_table else ()
+    for service in (view.service for view in views):
         for name in service.spec.networks:
             users.setdefault((service.meta.tenant, service.app, name), []).append(service.meta.name)
 
@@ -82,14 +85,14 @@ def ls_networks(options: argparse.Namespace) -> int:
             full_name(network),
             network.shared_name or f"{network.app}_{network.meta.name}",
             ", ".join(users.get((network.meta.tenant, network.app, network.meta.name), [])) or "-",
-            ", ".join(_traits(network)) or "-",
+            ", ".join(_network_options(network)) or "-",
         )
 
     headings = ("NETWORK", "EXTERNAL NAME", "USED BY", "OPTIONS")
     return output.print_list(options, networks, full_name, headings, row, output.tenant_of)
 
 
-def _traits(network: objects_pb2.Network) -> Iterator[str]:
+def _network_options(network: objects_pb2.Network) -> Iterator[str]:
     if network.internal:
         yield "internal"
     if network.closed:
@@ -98,8 +101,8 @@ def _traits(network: objects_pb2.Network) -> Iterator[str]:
         yield "IPv4 only"
 
 
-def _of_app(stored: Sequence[Stored], app: str) -> list[Stored]:
-    return sorted((item for item in stored if app in ("", item.app)), key=lambda item: (item.app, item.meta.name))
+def _filter_by_app(items: Sequence[Stored], app: str) -> list[Stored]:
+    return sorted((item for item in items if app in ("", item.app)), key=lambda item: (item.app, item.meta.name))
 
 
 def list_nodes(cluster: Cluster) -> list[objects_pb2.Node]:

@@ -35,11 +35,11 @@ def create(options: argparse.Namespace) -> int:
     if not options.cloud_init and (options.address or options.package is not None):
         raise CommandFailed(_OPERATION, "--address and --package are options of --cloud-init", EXIT_USAGE)
     if options.replace and (options.role or options.uses or options.remove_after or options.cloud_init):
-        clash = "--replace cannot be combined with --role, --uses, --remove-after or --cloud-init"
-        raise CommandFailed(_OPERATION, clash, EXIT_USAGE)
+        message = "--replace cannot be combined with --role, --uses, --remove-after or --cloud-init"
+        raise CommandFailed(_OPERATION, message, EXIT_USAGE)
     if problem := entries_error(options.address):
         raise CommandFailed("--address", problem, EXIT_USAGE)
-    install = [] if options.package is None else install_steps(options.package)
+    install_commands = [] if options.package is None else install_steps(options.package)
     cluster = connect(options)
     if request.strict or request.uses_max or request.labels:
         require_level(cluster, _OPERATION, COMPOSE_LEVEL, "--strict, --uses and --label")
@@ -48,24 +48,24 @@ def create(options: argparse.Namespace) -> int:
     if request.replace:
         require_level(cluster, _OPERATION, RECOVERY_LEVEL, "tokens with --replace")
     addresses = options.address
-    public = False
+    needs_public_address = False
     if options.cloud_init:
         state = cluster.read(_OPERATION).GetCluster(control_pb2.GetClusterRequest())
         addresses = addresses or _voter_addresses(state)
-        public = _needs_public_address(state, request)
+        needs_public_address = _needs_public_address(state, request)
     reply = cluster.ask(_OPERATION).CreateToken(request)
     _warn(options, reply.token)
-    printed = {}
+    extra_fields = {}
     if options.cloud_init:
         voter = request.role == objects_pb2.NODE_ROLE_VOTER
         expires = humanize.timestamp(reply.token.expires_unix_ms)
-        printed["cloud_init"] = cloud_config(
-            reply.text, addresses, install, voter=voter, expires=expires, public=public
+        extra_fields["cloud_init"] = cloud_config(
+            reply.text, addresses, install_commands, voter=voter, expires=expires, public=needs_public_address
         )
     if options.output == "json":
-        output.print_json({**output.plain(reply), **printed})
+        output.print_json({**output.plain(reply), **extra_fields})
     elif options.cloud_init:
-        print(printed["cloud_init"], end="")
+        print(extra_fields["cloud_init"], end="")
     elif options.quiet:
         print(reply.text)
     else:
@@ -128,8 +128,9 @@ def _voter_addresses(reply: control_pb2.GetClusterReply) -> list[str]:
 
 
 def join_addresses(reply: control_pb2.GetClusterReply, voters: Iterable[objects_pb2.Node]) -> list[str]:
-    found = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
-    return [host_port_text(host, port) if port else host for host, port in found if host]
+    """Returns the addresses at which new hosts can join through these voters."""
+    endpoints = [(address_from(None, node, is_stretched(reply.cluster)), node.join_port) for node in voters]
+    return [host_port_text(host, port) if port else host for host, port in endpoints if host]
 
 
 def _warn(options: argparse.Namespace, token: objects_pb2.JoinToken) -> None:
@@ -180,7 +181,8 @@ def format_state(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 
 
 def revoke(options: argparse.Namespace) -> int:
-    name = found[1] if (found := _TOKEN_TEXT.search(options.token.lower())) else options.token  # without the secret
+    match = _TOKEN_TEXT.search(options.token.lower())
+    name = match[1] if match else options.token  # of a whole token, use only the ID and not the secret
     cluster = connect(options)
     operation = f"revoke the token {name}"
     cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=name))

@@ -30,8 +30,15 @@ STEP_S_MAX = 300
 ROUTE_S_MAX = 10
 PROBLEM_CHARACTERS_MAX = 2000
 _OPERATION = "check --try"
-_FAIRWAY = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from cli.main import program; sys.exit(program())"
-_SHOWN = ("fairway_version", "operating_system", "kernel", "architecture", "containerd_version", "cgroup_version")
+_CLI_SCRIPT = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from cli.main import program; sys.exit(program())"
+_REPORTED_FIELDS = (
+    "fairway_version",
+    "operating_system",
+    "kernel",
+    "architecture",
+    "containerd_version",
+    "cgroup_version",
+)
 
 
 class _Failed(Exception):
@@ -54,27 +61,28 @@ class _Trial:
         self._folder = folder
         self._image = image
         self._app = f"try-{secrets.token_hex(3)}"
-        self._word = secrets.token_hex(8)
+        self._marker = secrets.token_hex(8)
         self._service: dict[str, object] = {}
-        self._undo: list[tuple[str, ...]] = []
+        self._cleanup_commands: list[tuple[str, ...]] = []
 
     def run(self, *, in_cluster: bool) -> None:
-        known = system.signals("SIGINT", "SIGTERM", "SIGHUP")
-        endings = [number for number in known if signal.getsignal(number) != signal.SIG_IGN]  # respects nohup
-        before = {number: signal.signal(number, signal.default_int_handler) for number in endings}
+        stop_signals = system.signals("SIGINT", "SIGTERM", "SIGHUP")
+        # Leave ignored signals ignored, as nohup expects.
+        handled_signals = [number for number in stop_signals if signal.getsignal(number) != signal.SIG_IGN]
+        old_handlers = {number: signal.signal(number, signal.default_int_handler) for number in handled_signals}
         try:
-            started = in_cluster or self._step("create a cluster", self._create_cluster)
-            has_image = started and self._step("get the image", self._get_image)
+            has_cluster = in_cluster or self._step("create a cluster", self._create_cluster)
+            has_image = has_cluster and self._step("get the image", self._get_image)
             if has_image and self._step("run a task with a health check", self._deploy):
                 self._step("exec, and signals between processes", self._exec)
                 self._step("keep a volume over a restart", self._restart)
                 self._step("serve a route on 127.0.0.1", self._request)
         finally:
-            for number in endings:
+            for number in handled_signals:
                 signal.signal(number, signal.SIG_IGN)
-            for command in reversed(self._undo):
+            for command in reversed(self._cleanup_commands):
                 self._step(f"clean up: fairway {' '.join(command)}", lambda: self._fairway(*command))  # noqa: B023
-            for number, handler in before.items():
+            for number, handler in old_handlers.items():
                 signal.signal(number, handler)
 
     def _step(self, name: str, action: Callable[[], object]) -> bool:
@@ -89,8 +97,8 @@ class _Trial:
         return True
 
     def _fairway(self, *arguments: str) -> str:
-        done = subprocess.run(
-            [sys.executable, "-c", _FAIRWAY, "--socket", self._daemon.target.socket, *arguments],
+        process = subprocess.run(
+            [sys.executable, "-c", _CLI_SCRIPT, "--socket", self._daemon.target.socket, *arguments],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             errors="replace",
@@ -99,16 +107,16 @@ class _Trial:
             env={name: value for name, value in os.environ.items() if not name.startswith(("COMPOSE_", "FAIRWAY_"))},
             check=False,
         )
-        if done.returncode:
-            raise _Failed(done.stdout + done.stderr)
-        return done.stdout
+        if process.returncode:
+            raise _Failed(process.stdout + process.stderr)
+        return process.stdout
 
     def _create_cluster(self) -> None:
-        self._undo.append(("leave", "--force"))  # added first, in case `init` is interrupted
+        self._cleanup_commands.append(("leave", "--force"))  # added first, in case `init` is interrupted
         try:
             self._fairway("init", "--name", self._app, "--no-context", "--strict")
         except _Failed:
-            self._undo.pop()
+            self._cleanup_commands.pop()
             raise
 
     def _get_image(self) -> None:
@@ -118,7 +126,7 @@ class _Trial:
             return
         self._image = f"{self._app}:1"
         self._fairway("image", "load", str(file), "--name", self._image)
-        self._undo.append(("image", "rm", "--force", self._image))
+        self._cleanup_commands.append(("image", "rm", "--force", self._image))
 
     def _deploy(self) -> None:
         status = json.loads(self._fairway("status", "-o", "json"))
@@ -133,12 +141,12 @@ class _Trial:
                 "resources": {"limits": {"memory": "64m"}},
             },
         }
-        self._undo.append(("rm", self._app, "--volumes"))
+        self._cleanup_commands.append(("rm", self._app, "--volumes"))
         try:
             self._apply()
         finally:
             node = json.loads(self._fairway("node", "show", status["host"]["node_id"], "-o", "json"))["node"]
-            self.host = {name: node.get("description", {}).get(name, "") for name in _SHOWN}
+            self.host = {name: node.get("description", {}).get(name, "") for name in _REPORTED_FIELDS}
 
     def _apply(self) -> None:
         compose = {"name": self._app, "services": {"web": self._service}, "volumes": {"data": {}}}
@@ -146,7 +154,9 @@ class _Trial:
         self._fairway("deploy", "--timeout", "3m")
 
     def _exec(self) -> None:
-        self._fairway("exec", f"{self._app}/web", "--", "sh", "-ec", f"sleep 9 & kill $!; echo {self._word} >/data/try")
+        self._fairway(
+            "exec", f"{self._app}/web", "--", "sh", "-ec", f"sleep 9 & kill $!; echo {self._marker} >/data/try"
+        )
 
     def _restart(self) -> None:
         self._fairway("restart", f"{self._app}/web")
@@ -164,11 +174,11 @@ class _Trial:
             connection.close()
 
     def _expect(self, text: str) -> None:
-        if text.strip() != self._word:
+        if text.strip() != self._marker:
             raise _Failed(f"it gave {text!r} instead of what was written")
 
 
-def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.DoctorReply) -> int:
+def try_host(options: argparse.Namespace, host: Cluster, check_reply: doctor_pb2.DoctorReply) -> int:
     if not host.target.socket:
         raise CommandFailed(_OPERATION, "run it on the host itself", EXIT_USAGE)
     status = host.ask_local(_OPERATION).Status(control_pb2.LocalStatusRequest())
@@ -179,16 +189,18 @@ def try_host(options: argparse.Namespace, host: Cluster, checked: doctor_pb2.Doc
     with tempfile.TemporaryDirectory(prefix="fairway-try-") as folder:
         trial = _Trial(host, Path(folder), options.image or IMAGE)
         trial.run(in_cluster=status.phase == "member")
-    facts = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
+    host_info = {"fairway_version": status.fairway_version, "python": sys.version.split()[0]} | trial.host
     findings = [
         f"{humanize.enum(doctor_pb2.FindingLevel.DESCRIPTOR, finding.level)}: {finding.message}"
-        for finding in checked.findings
+        for finding in check_reply.findings
     ]
-    lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in facts.items()]
+    lines = [f"{name.removesuffix('_version').replace('_', ' ')}: {value}" for name, value in host_info.items()]
     lines += ["", *(f"{'FAILED' if result.problem else 'ok':<7} {result.step}" for result in trial.results)]
     lines += [f"\n{result.step}:\n{result.problem}" for result in trial.results if result.problem]
     lines += ["", "fairway host check:", *findings] if findings else []
     text = "\n".join(escape_controls(line) for block in lines for line in block.split("\n"))
-    output.print_result(options, {"host": facts, "steps": [*map(asdict, trial.results)], "findings": findings}, text)
-    broken = any(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in checked.findings)
+    output.print_result(
+        options, {"host": host_info, "steps": [*map(asdict, trial.results)], "findings": findings}, text
+    )
+    broken = any(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in check_reply.findings)
     return EXIT_FOUND_BROKEN if broken or any(result.problem for result in trial.results) else EXIT_OK

@@ -23,10 +23,10 @@ from spec.volumes.trash import KEPT_DAYS, can_be_kept, in_trash, undo_command
 NEARLY_FULL_SHARE = 0.15
 
 
-def print_undo(trash_id: str, what: str = "The old data are") -> None:
+def print_undo(trash_id: str, prefix: str = "The old data are") -> None:
     """Prints how to restore data from the trash. Uses standard error, because scripts parse standard output."""
     if trash_id:
-        message = f"{what} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
+        message = f"{prefix} in the trash for {KEPT_DAYS} days. To undo: {undo_command(trash_id)}"
         sys.stdout.flush()
         print(with_tenant(message), file=sys.stderr)
 
@@ -36,20 +36,20 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
     if not volumes:
         return
     has_trash = feature_level_of(cluster, operation) >= TRASH_LEVEL
-    for volume in volumes if has_trash else ():
-        if volume.node_id and volume.storage.driver in (MEMORY, CSI):
+    for volume in volumes:
+        if has_trash and volume.node_id and volume.storage.driver in (MEMORY, CSI):
             output.warn(
                 f"the trash cannot keep the {volume.storage.driver} volume {full_name(volume)}: its data are deleted"
             )
-    kept = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
-    places = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in kept}
-    if places:
+    trashable = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
+    node_pools = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in trashable}
+    if node_pools:
         for node in list_nodes(cluster):
             for pool in node.description.storage.pools:
-                if (node.meta.id, pool.name) in places and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
+                if (node.meta.id, pool.name) in node_pools and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
                     output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
     if asks_first(options):
-        confirm_deleting(operation, volumes, to_trash=len(kept) == len(volumes))
+        confirm_deleting(operation, volumes, to_trash=len(trashable) == len(volumes))
 
 
 def warn_unless_kept(cluster: Cluster, name: str, driver: str, consequence: str) -> None:

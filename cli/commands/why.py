@@ -22,57 +22,57 @@ from spec.volumes.storage import slot_stem
 from spec.volumes.trash import undo_command
 
 _NAMES_SHOWN_MAX = 5
-_STOPS_SAID_MAX = 3  # the reason itself names up to this many stopped tasks
+_STOPS_IN_REASON_MAX = 3  # the reason itself names up to this many stopped tasks
 
 
 def why(options: argparse.Namespace) -> int:
     cluster = connect(options)
     reply = why_pb2.WhyReply()
     options.target = resolve(cluster, "why", options.target, apps_first=True)
-    known = read_problems(cluster, options.target)
-    if has_tasks := known is None or known.target_kind == "service":
+    problem_report = read_problems(cluster, options.target)
+    if has_tasks := problem_report is None or problem_report.target_kind == "service":
         reply = cluster.read(f"explain {options.target}").Why(why_pb2.WhyRequest(target=options.target))
-    problems = known.problems if known is not None else ()
-    stopped = [*known.stopped_services] if known is not None else []
+    problems = problem_report.problems if problem_report is not None else ()
+    stopped_services = [*problem_report.stopped_services] if problem_report is not None else []
     if options.output == "json":
         output.print_json(
             {
                 **output.plain(reply),
                 "problems": [output.plain(problem) for problem in problems],
-                "stopped_services": stopped,
+                "stopped_services": stopped_services,
             }
         )
         return EXIT_OK
-    for name in stopped:
+    for name in stopped_services:
         print(with_tenant(f"{name} is stopped; to start it, run: fairway start {name}"))
-    if has_tasks and (reply.tasks or not stopped):
+    if has_tasks and (reply.tasks or not stopped_services):
         _print_tasks(options.target, reply)
         if problems:
             print()
-    elif not (problems or stopped):
+    elif not (problems or stopped_services):
         print(f"No problem{f' of {options.target}' if options.target else ''} is known.")
     print_problems(problems)
-    if known is not None and known.left_out_count:
-        print(f"\n{humanize.plural(known.left_out_count, 'more problem')} not shown; name an app or a host")
+    if problem_report is not None and problem_report.left_out_count:
+        print(f"\n{humanize.plural(problem_report.left_out_count, 'more problem')} not shown; name an app or a host")
     _print_left_behind(cluster, options.target)
     return EXIT_OK
 
 
 def _print_left_behind(cluster: Cluster, target: str) -> None:
     """Prints where the old data is for tasks that restarted with an empty anonymous volume."""
-    found: list[TrashEntry] = []
+    entries: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
         if target:
             for entry in list_trash(cluster):
                 task = entry.volume.partition("@")[0]
                 names = {task, slot_stem(task)}
-                is_meant = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
-                if is_meant and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
-                    found.append(entry)
-    for entry in reversed(found[:_NAMES_SHOWN_MAX]):
-        when = f"The anonymous volume {origin_of(entry)} started anew at {humanize.timestamp(entry.since_unix_ms)}"
-        place = f"its data until then are in the trash on {entry.node}"
-        print(with_tenant(f"\n{when}; {place}. To get them back: {undo_command(entry.id)}"))
+                matches_target = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
+                if matches_target and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
+                    entries.append(entry)
+    for entry in reversed(entries[:_NAMES_SHOWN_MAX]):
+        event = f"The anonymous volume {origin_of(entry)} started anew at {humanize.timestamp(entry.since_unix_ms)}"
+        location = f"its data until then are in the trash on {entry.node}"
+        print(with_tenant(f"\n{event}; {location}. To get them back: {undo_command(entry.id)}"))
 
 
 def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
@@ -94,8 +94,8 @@ def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
 
 
 def _print_task(task: why_pb2.WhyTask) -> None:
-    print(f"{_names(task.tasks)}: {_state(task)}" + (f": {task.reason}" if task.reason else ""))
-    if len(task.stops) > _STOPS_SAID_MAX:
+    print(f"{_format_names(task.tasks)}: {_format_state(task)}" + (f": {task.reason}" if task.reason else ""))
+    if len(task.stops) > _STOPS_IN_REASON_MAX:
         print(f"Tasks stopped for it: {', '.join(task.stops)}")
     rows = [row for host in task.hosts for row in _rows(host)]
     if not rows:
@@ -104,10 +104,10 @@ def _print_task(task: why_pb2.WhyTask) -> None:
     output.print_table(("HOST", "WHY NOT", "WHAT WOULD HELP"), rows)
     if task.hosts_left_out_count:
         print(f"... and {humanize.plural(task.hosts_left_out_count, 'host')} with as much or more against it")
-    nearest = task.hosts[0]
-    remedies = [obstacle.remedy for obstacle in nearest.against]
+    best_host = task.hosts[0]
+    remedies = [obstacle.remedy for obstacle in best_host.against]
     if remedies and all(remedies):
-        print(f"\nNearest is {nearest.node}: {'; and '.join(remedies)}.")
+        print(f"\nNearest is {best_host.node}: {'; and '.join(remedies)}.")
 
 
 def _rows(host: why_pb2.WhyHost) -> list[tuple[str, str, str]]:
@@ -119,11 +119,11 @@ def _rows(host: why_pb2.WhyHost) -> list[tuple[str, str, str]]:
     ]
 
 
-def _names(names: Sequence[str]) -> str:
-    rest = len(names) - _NAMES_SHOWN_MAX
-    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (f" and {rest} more" if rest > 0 else "")
+def _format_names(names: Sequence[str]) -> str:
+    omitted_count = len(names) - _NAMES_SHOWN_MAX
+    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (f" and {omitted_count} more" if omitted_count > 0 else "")
 
 
-def _state(task: why_pb2.WhyTask) -> str:
+def _format_state(task: why_pb2.WhyTask) -> str:
     state = humanize.enum(objects_pb2.TaskState.DESCRIPTOR, task.state)
     return f"{state} on {task.node}" if task.node else state

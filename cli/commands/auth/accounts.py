@@ -28,7 +28,7 @@ def invite(options: argparse.Namespace) -> int:
     if options.valid is not None:
         request.invitation_valid_ms = option_duration_ms("--valid", options.valid, needs_unit=True)
     reply = _create(options, f"invite {options.name}", request)
-    until = _minute(ends_unix_ms(reply.account))
+    until = _format_time(ends_unix_ms(reply.account))
     note = (
         f"Invited {options.name} as {grants_text(reply.account.grants)}. Send them this; it works once, until {until}."
     )
@@ -42,7 +42,7 @@ def create_token(options: argparse.Namespace) -> int:
     reply = _create(options, f"create the token {options.name}", request)
     note = (
         f"Created {options.name} as {grants_text(reply.account.grants)}; expires: "
-        f"{_minute(reply.account.expires_unix_ms)}. Set FAIRWAY_TOKEN to this; it is not shown again."
+        f"{_format_time(reply.account.expires_unix_ms)}. Set FAIRWAY_TOKEN to this; it is not shown again."
     )
     return _print_created(options, reply, note, reply.text)
 
@@ -61,9 +61,10 @@ def renew_token(options: argparse.Namespace) -> int:
     for warning in reply.warnings:
         output.warn(warning)
     account = reply.account
-    until = _minute(reply.overlap_ends_unix_ms, "")
+    until = _format_time(reply.overlap_ends_unix_ms, "")
     note = (
-        f"Renewed {account.meta.name} as {grants_text(account.grants)}; expires: {_minute(account.expires_unix_ms)}. "
+        f"Renewed {account.meta.name} as {grants_text(account.grants)}; "
+        f"expires: {_format_time(account.expires_unix_ms)}. "
         f"The old secret {f'works until {until}' if until else 'no longer works'}. "
         "Set FAIRWAY_TOKEN to this; it is not shown again."
     )
@@ -126,19 +127,20 @@ def show(options: argparse.Namespace) -> int:
     request = api.ListAccountsRequest(name=account_name(options.name))
     reply = connect(options).read(f"show {request.name}").ListAccounts(request)
     account = reply.accounts[0]
-    facts = {
+    details = {
         "Name": account.meta.name,
         "Kind": humanize.enum(Account.Kind.DESCRIPTOR, account.kind),
         "State": state_of(account, reply.now_unix_ms).value,
-        "Created": _minute(account.meta.created_unix_ms, "") + f" by {account.created_by}" * bool(account.created_by),
+        "Created": _format_time(account.meta.created_unix_ms, "")
+        + f" by {account.created_by}" * bool(account.created_by),
         "Issued on": account.issued_on,
         "Issuer": account.oidc.issuer,
         "Subject": account.oidc.subject,
-        "Accept by": _minute(account.invitation_expires_unix_ms, ""),
-        "Expires": _minute(account.expires_unix_ms),
-        "Revoked": _minute(account.revoked_unix_ms, ""),
+        "Accept by": _format_time(account.invitation_expires_unix_ms, ""),
+        "Expires": _format_time(account.expires_unix_ms),
+        "Revoked": _format_time(account.revoked_unix_ms, ""),
     }
-    text = details_text((row for row in facts.items() if row[1]), 11) + "\n"
+    text = details_text((row for row in details.items() if row[1]), 11) + "\n"
     return output.print_result(options, _to_json(account, reply.now_unix_ms), f"{text}\n{grants_table(account.grants)}")
 
 
@@ -150,12 +152,12 @@ def remove(options: argparse.Namespace) -> int:
     return _revoke(options, "Revoked and removed", remove=True)
 
 
-def _revoke(options: argparse.Namespace, done: str, *, remove: bool) -> int:
+def _revoke(options: argparse.Namespace, verb: str, *, remove: bool) -> int:
     request = api.RevokeAccountRequest(name=account_name(options.name), remove=remove)
     reply = connect(options).ask(f"revoke {request.name}", repeatable=not remove).RevokeAccount(request)
     for warning in reply.warnings:
         output.warn(warning)
-    return output.print_result(options, reply.account, f"{done} {reply.account.meta.name}.")
+    return output.print_result(options, reply.account, f"{verb} {reply.account.meta.name}.")
 
 
 def _to_json(account: Account, now_unix_ms: int) -> dict[str, Any]:
@@ -163,15 +165,16 @@ def _to_json(account: Account, now_unix_ms: int) -> dict[str, Any]:
 
 
 def _format_grant(grant: Grant) -> str:
-    where = f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
-    return role_name(grant.role) + where + " (limited)" * bool(limits_text(grant))
+    scope = f":{grant.tenant}" * bool(grant.tenant) + f"/{grant.app}" * bool(grant.app)
+    return role_name(grant.role) + scope + " (limited)" * bool(limits_text(grant))
 
 
 def _time_left(account: Account, now_unix_ms: int) -> str:
     if state_of(account, now_unix_ms) in (State.REVOKED, State.EXPIRED):
         return "-"
-    return f"in {humanize.duration(ends - now_unix_ms)}" if (ends := ends_unix_ms(account)) else "never"
+    return f"in {humanize.duration(end_unix_ms - now_unix_ms)}" if (end_unix_ms := ends_unix_ms(account)) else "never"
 
 
-def _minute(unix_ms: int, unset: str = "never") -> str:
+def _format_time(unix_ms: int, unset: str = "never") -> str:
+    """Formats a time to the minute, or returns `unset` if the time is 0."""
     return humanize.timestamp(unix_ms)[:16].replace("T", " ") if unix_ms else unset

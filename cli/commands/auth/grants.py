@@ -50,12 +50,12 @@ def account_name(text: str) -> str:
 
 def grant_of(options: argparse.Namespace) -> Grant:
     """Returns the grant to give. Raises CommandFailed if the cluster would ignore its limits."""
-    asked = _without_limits(options)
-    asked.previews = options.previews
-    asked.domains[:] = options.domain
-    if asked.previews or asked.domains:
+    new_grant = _without_limits(options)
+    new_grant.previews = options.previews
+    new_grant.domains[:] = options.domain
+    if new_grant.previews or new_grant.domains:
         require_level(connect(options, all_tenants=True), "limit a grant", ORDER_LEVEL, "--previews and --domain")
-    return asked
+    return new_grant
 
 
 def _without_limits(options: argparse.Namespace) -> Grant:

@@ -22,13 +22,13 @@ _LOG_IN = "log in"
 
 
 def login(options: argparse.Namespace) -> int:
-    known = contexts.read(contexts.folder_of(os.environ))
-    link, name = _link(options, known)
+    saved_contexts = contexts.read(contexts.folder_of(os.environ))
+    link, name = _link(options, saved_contexts)
     link = exchange.with_addresses(link, "--address", options.address)
     name = options.name or name
     if name:
         contexts.check_name(name)
-    if name in known.known and not _is_login_at(known, name, link):
+    if name in saved_contexts.known and not _is_login_at(saved_contexts, name, link):
         raise CommandFailed(_LOG_IN, f"context {name} holds other credentials; choose another --name", EXIT_USAGE)
     key = keys.new_private_key()
     is_person = link.oidc.kind == OidcProvider.KIND_LOGIN
@@ -39,56 +39,61 @@ def login(options: argparse.Namespace) -> int:
     else:
         result = pipelines.log_in(_LOG_IN, link, key, os.environ, options.id_token_file)
     answer = result.answer
-    known = contexts.read(known.folder)
+    saved_contexts = contexts.read(saved_contexts.folder)
     caller = answer.reply.credential.caller
     pem = answer.pem(key)
-    name = name or next((context for context in known.known if _is_login_at(known, context, link)), "")
-    name = name or unused_name(known, caller.cluster_name, link.oidc.provider)
-    name = contexts.add(known, name, answer.addresses, pem, caller.cluster_id)
-    sessions.store(known.folder, name, link, result, pem["key"])
-    contexts.use(known, name)
+    name = name or next(
+        (context for context in saved_contexts.known if _is_login_at(saved_contexts, context, link)), ""
+    )
+    name = name or unused_name(saved_contexts, caller.cluster_name, link.oidc.provider)
+    name = contexts.add(saved_contexts, name, answer.addresses, pem, caller.cluster_id)
+    sessions.store(saved_contexts.folder, name, link, result, pem["key"])
+    contexts.use(saved_contexts, name)
     if is_person and not result.reply.HasField("session"):
         output.warn("the provider gave no refresh token, so you must log in again when the certificate expires")
-    done = f"You are {caller.actor}: {grants_text(caller.grants)}. The current context is {name}."
-    return output.print_result(options, {"context": name, **output.plain(caller)}, done)
+    message = f"You are {caller.actor}: {grants_text(caller.grants)}. The current context is {name}."
+    return output.print_result(options, {"context": name, **output.plain(caller)}, message)
 
 
 def logout(options: argparse.Namespace) -> int:
-    known = contexts.read(contexts.folder_of(os.environ))
-    name = _context_name(options, known)
-    stored = sessions.stored_login(known, known.find(name).name) if name else None
-    if stored is None:
+    saved_contexts = contexts.read(contexts.folder_of(os.environ))
+    name = _context_name(options, saved_contexts)
+    stored_login = sessions.stored_login(saved_contexts, saved_contexts.find(name).name) if name else None
+    if stored_login is None:
         problem = f"context {name} is not a login; `fairway context rm` removes it" if name else "you are not logged in"
         raise CommandFailed("log out", problem)
-    contexts.remove(known, name)
-    if stored.HasField("session"):
+    contexts.remove(saved_contexts, name)
+    if stored_login.HasField("session"):
         try:
-            take_step("", stored.link, OidcStep(logout=stored.session), keys.new_private_key()).require_done("")
+            take_step(
+                "", stored_login.link, OidcStep(logout=stored_login.session), keys.new_private_key()
+            ).require_done("")
         except CommandFailed as failure:
             output.warn(f"the refresh token was deleted here, but not revoked at the provider: {failure}")
     return output.print_result(options, {"context": name}, f"Logged out, and removed the context {name}.")
 
 
-def _context_name(options: argparse.Namespace, known: contexts.Contexts) -> str:
-    return options.context or os.environ.get("FAIRWAY_CONTEXT") or known.current
+def _context_name(options: argparse.Namespace, saved_contexts: contexts.Contexts) -> str:
+    return options.context or os.environ.get("FAIRWAY_CONTEXT") or saved_contexts.current
 
 
-def _link(options: argparse.Namespace, known: contexts.Contexts) -> tuple[Ticket, str]:
+def _link(options: argparse.Namespace, saved_contexts: contexts.Contexts) -> tuple[Ticket, str]:
     """Returns the login link, and the name of the context to store the login in ("" if none was chosen)."""
     if options.link:
         return parse_link(_LOG_IN, "".join(options.link)), options.context or ""
-    if not options.context and (given := os.environ.get("FAIRWAY_LOGIN")):
-        return with_addresses_of(os.environ, parse_link("FAIRWAY_LOGIN", given)), ""
-    name = _context_name(options, known)
-    if name not in known.known or (stored := sessions.stored_login(known, name)) is None:
+    if not options.context and (link_text := os.environ.get("FAIRWAY_LOGIN")):
+        return with_addresses_of(os.environ, parse_link("FAIRWAY_LOGIN", link_text)), ""
+    name = _context_name(options, saved_contexts)
+    if name not in saved_contexts.known or (stored_login := sessions.stored_login(saved_contexts, name)) is None:
         problem = "give the link that an admin gets from `fairway auth provider show`"
         raise CommandFailed(_LOG_IN, problem, EXIT_USAGE)
-    return stored.link, name
+    return stored_login.link, name
 
 
-def _is_login_at(known: contexts.Contexts, name: str, link: Ticket) -> bool:
-    stored = sessions.stored_login(known, name)
-    return stored is not None and (
-        stored.link.oidc.public_key == link.oidc.public_key
-        or ((stored.link.ca_sha256, stored.link.oidc.provider) == (link.ca_sha256, link.oidc.provider))
+def _is_login_at(saved_contexts: contexts.Contexts, name: str, link: Ticket) -> bool:
+    """Returns whether the context `name` holds a login to the same cluster and provider as `link`."""
+    stored_login = sessions.stored_login(saved_contexts, name)
+    return stored_login is not None and (
+        stored_login.link.oidc.public_key == link.oidc.public_key
+        or ((stored_login.link.ca_sha256, stored_login.link.oidc.provider) == (link.ca_sha256, link.oidc.provider))
     )

@@ -31,29 +31,30 @@ def accept(options: argparse.Namespace) -> int:
         raise CommandFailed(_ACCEPT, str(error), EXIT_USAGE) from None
     ticket = exchange.with_addresses(ticket, "--address", options.address)
     folder = contexts.folder_of(os.environ)
-    known = contexts.read(folder)
+    saved_contexts = contexts.read(folder)
     if options.name:
         contexts.check_name(options.name)
     # The invitation is bound to the first key that arrives, so the key must outlast a lost reply or a crash.
-    pending = folder / f".invitation-{tickets.digest(ticket.secret).hex()[:16]}.key"
-    key = _pending_key(pending)
+    key_path = folder / f".invitation-{tickets.digest(ticket.secret).hex()[:16]}.key"
+    key = _pending_key(key_path)
     try:
         answer = exchange.redeem(_ACCEPT, ticket, key)
     except exchange.ExchangeRefused as refused:
         if refused.reply.code in ("denied", REVOKED, EXPIRED):
-            pending.unlink(missing_ok=True)
+            key_path.unlink(missing_ok=True)
         raise
     caller = answer.reply.credential.caller
-    name = unused_name(known, options.name or caller.cluster_name, caller.actor.partition("/")[2])
-    name = contexts.add(known, name, answer.addresses, answer.pem(key), caller.cluster_id, answer.voters)
-    pending.unlink(missing_ok=True)
-    done = f"You are {caller.actor}: {grants_text(caller.grants)}. Stored the context {name}."
-    if known.current not in ("", name):
-        done += f"\nSwitch to it with `fairway context use {name}`."
-    return output.print_result(options, {"context": name, **output.plain(caller)}, done)
+    name = unused_name(saved_contexts, options.name or caller.cluster_name, caller.actor.partition("/")[2])
+    name = contexts.add(saved_contexts, name, answer.addresses, answer.pem(key), caller.cluster_id, answer.voters)
+    key_path.unlink(missing_ok=True)
+    message = f"You are {caller.actor}: {grants_text(caller.grants)}. Stored the context {name}."
+    if saved_contexts.current not in ("", name):
+        message += f"\nSwitch to it with `fairway context use {name}`."
+    return output.print_result(options, {"context": name, **output.plain(caller)}, message)
 
 
 def _pending_key(path: Path) -> keys.PrivateKey:
+    """Returns the private key stored at `path`, creating it first if there is none."""
     try:
         durable.make_folder(path.parent, 0o700)
         with contexts.locked(path.parent):
@@ -64,11 +65,15 @@ def _pending_key(path: Path) -> keys.PrivateKey:
         raise CommandFailed(_ACCEPT, f"cannot keep a private key in {path}: {error}") from error
 
 
-def unused_name(known: contexts.Contexts, wanted: str, account: str) -> str:
+def unused_name(saved_contexts: contexts.Contexts, preferred: str, account: str) -> str:
     """Returns a context name that is not taken. An existing context may hold the cluster's only admin key."""
-    longer = re.sub(r"[^\w.-]", "-", f"{wanted}-{account}")[:58]
-    candidates = (wanted, longer, *(f"{longer}-{number}" for number in range(2, len(known.known) + 2)))
-    return next(name for name in candidates if name not in known.known)
+    qualified = re.sub(r"[^\w.-]", "-", f"{preferred}-{account}")[:58]
+    candidates = (
+        preferred,
+        qualified,
+        *(f"{qualified}-{number}" for number in range(2, len(saved_contexts.known) + 2)),
+    )
+    return next(name for name in candidates if name not in saved_contexts.known)
 
 
 def whoami(options: argparse.Namespace) -> int:
@@ -81,9 +86,9 @@ def whoami(options: argparse.Namespace) -> int:
 
 
 def can_i(options: argparse.Namespace) -> int:
-    action, named = action_of([options.verb, *options.object])
+    action, target = action_of([options.verb, *options.object])
     cluster = connect(options)
-    request = CheckAccessRequest(action=action, tenant=cluster.tenant, object=named)
+    request = CheckAccessRequest(action=action, tenant=cluster.tenant, object=target)
     cluster.tenant = ""
     reply = cluster.read("check your rights").CheckAccess(request)
     if not options.quiet:

@@ -51,9 +51,9 @@ def _set(options: argparse.Namespace, request: api.SetProviderRequest, operation
 
 def _settings(options: argparse.Namespace) -> dict[str, Any]:
     """Returns the given provider settings, keyed by field name. An empty value restores the default."""
-    secret = _read("--client-secret-file", options.client_secret_file)
-    ca = _read("--ca-file", options.ca_file)
-    given = {
+    secret = _read_option_file("--client-secret-file", options.client_secret_file)
+    ca = _read_option_file("--ca-file", options.ca_file)
+    settings = {
         "audience": options.client_id,
         "sealed_client_secret": None if secret is None else secret.encode(),
         "ca_pem": ca,
@@ -64,10 +64,10 @@ def _settings(options: argparse.Namespace) -> dict[str, Any]:
         if options.valid is None
         else min(option_duration_ms("--valid", options.valid, needs_unit=True), 1 << 31),
     }
-    return {name: value for name, value in given.items() if value is not None}
+    return {name: value for name, value in settings.items() if value is not None}
 
 
-def _read(name: str, path: str | None) -> str | None:
+def _read_option_file(option: str, path: str | None) -> str | None:
     if not path:
         return path
     try:
@@ -77,15 +77,15 @@ def _read(name: str, path: str | None) -> str | None:
             with Path(path).open("rb") as file:
                 content = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:  # omit the path: the user may have passed the secret itself by mistake
-        raise CommandFailed(name, f"cannot read the file: {error.strerror}", EXIT_USAGE) from None
+        raise CommandFailed(option, f"cannot read the file: {error.strerror}", EXIT_USAGE) from None
     text = content.decode("utf-8-sig", errors="replace").strip()
     if not text or len(content) > FILE_BYTES_MAX:
-        raise CommandFailed(name, f"the file is empty, or larger than {FILE_BYTES_MAX >> 10} KiB", EXIT_USAGE)
+        raise CommandFailed(option, f"the file is empty, or larger than {FILE_BYTES_MAX >> 10} KiB", EXIT_USAGE)
     return text
 
 
 def ls(options: argparse.Namespace) -> int:
-    views = _views(options, "")
+    views = _list_providers(options, "")
     if options.output == "json" and not options.quiet:
         output.print_json([_to_json(view, []) for view in views])
         return EXIT_OK
@@ -99,17 +99,17 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def show(options: argparse.Namespace) -> int:
-    return _show(options, _views(options, options.name)[0])
+    return _show(options, _list_providers(options, options.name)[0])
 
 
 def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
     provider = view.provider
-    plain = _to_json(view, options.address)
+    fields = _to_json(view, options.address)
     if options.quiet:
-        print(plain["link"])
+        print(fields["link"])
         return EXIT_OK
     is_login = provider.kind == OidcProvider.KIND_LOGIN
-    facts = {
+    details = {
         "Name": provider.meta.name,
         "Type": _type(provider),
         "Issuer": provider.issuer,
@@ -121,16 +121,16 @@ def _show(options: argparse.Namespace, view: api.ProviderView) -> int:
         "Name claim": provider.name_claim,
         "Valid for": duration_text(provider.valid_ms),
     }
-    lines = [details_text((row for row in facts.items() if row[1]), 15)]
+    lines = [details_text((row for row in details.items() if row[1]), 15)]
     if view.rules:
         lines += ["", *output.table(_RULE_HEADINGS, map(_rule_row, view.rules))]
     else:
         lines += ["", "Nobody gets access until `fairway auth rule create` adds a rule."]
     if is_login:
-        lines += ["", "People log in with this command. It holds no secret.", f"fairway auth login {plain['link']}"]
+        lines += ["", "People log in with this command. It holds no secret.", f"fairway auth login {fields['link']}"]
     else:
-        lines += ["", "Set this variable in the job. It holds no secret.", f"FAIRWAY_LOGIN={plain['link']}"]
-    return output.print_result(options, plain, "\n".join(lines))
+        lines += ["", "Set this variable in the job. It holds no secret.", f"FAIRWAY_LOGIN={fields['link']}"]
+    return output.print_result(options, fields, "\n".join(lines))
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -139,14 +139,14 @@ def remove(options: argparse.Namespace) -> int:
 
 
 def create_rule(options: argparse.Namespace) -> int:
-    given = {name: getattr(options, name) for name in _CONDITIONS}
-    for name, value in given.items():
+    conditions = {name: getattr(options, name) for name in _CONDITIONS}
+    for name, value in conditions.items():
         if value == "":  # an unset shell variable must not widen the rule
             raise CommandFailed(f"--{name}", "the value is empty", EXIT_USAGE)
     claims = dict(claim.partition("=")[::2] for claim in options.claim)
     if len(claims) < len(options.claim):
         raise CommandFailed("--claim", "a claim is named twice; create one rule for each value", EXIT_USAGE)
-    rule = OidcRule(provider=options.provider, grant=grant_of(options), claims=claims, **given)
+    rule = OidcRule(provider=options.provider, grant=grant_of(options), claims=claims, **conditions)
     rule.meta.name = options.name
     reply = connect(options).ask(f"create rule {options.name}").CreateRule(api.CreateRuleRequest(rule=rule))
     for warning in reply.warnings:
@@ -155,7 +155,7 @@ def create_rule(options: argparse.Namespace) -> int:
 
 
 def ls_rules(options: argparse.Namespace) -> int:
-    rules = [rule for view in _views(options, options.provider) for rule in view.rules]
+    rules = [rule for view in _list_providers(options, options.provider) for rule in view.rules]
     if options.tenant not in (None, "", ALL_TENANTS):
         rules = [rule for rule in rules if rule.grant.tenant == options.tenant]
     return output.print_list(options, rules, lambda rule: rule.meta.name, _RULE_HEADINGS, _rule_row)
@@ -167,20 +167,22 @@ def remove_rule(options: argparse.Namespace) -> int:
 
 
 def _print_removal(options: argparse.Namespace, reply: api.RemoveOidcReply) -> int:
-    lost = f" {names_text(reply.accounts, 'accounts')} lost what it granted." if reply.accounts else ""
-    return output.print_result(options, reply, f"Removed {options.name}.{lost}")
+    note = f" {names_text(reply.accounts, 'accounts')} lost what it granted." if reply.accounts else ""
+    return output.print_result(options, reply, f"Removed {options.name}.{note}")
 
 
-def _views(options: argparse.Namespace, name: str) -> list[api.ProviderView]:
+def _list_providers(options: argparse.Namespace, name: str) -> list[api.ProviderView]:
     request = api.ListProvidersRequest(name=name)
     return list(connect(options).read("list identity providers").ListProviders(request).providers)
 
 
 def _to_json(view: api.ProviderView, addresses: list[str]) -> dict[str, Any]:
     link = tickets.encode(tickets.LOGIN, exchange.with_addresses(view.link, "--address", addresses))
-    shown = {name: value for name, value in output.plain(view.provider).items() if not name.startswith("sealed_")}
+    public_fields = {
+        name: value for name, value in output.plain(view.provider).items() if not name.startswith("sealed_")
+    }
     return {
-        **shown,
+        **public_fields,
         "has_client_secret": view.has_client_secret,
         "rules": list(map(output.plain, view.rules)),
         "link": link,

@@ -1,7 +1,9 @@
-"""Makes a refusal name the grant that the whole command needs.
+"""Rewrites a "permission denied" error so that it names the grant that the whole command needs.
 
-The cluster refuses the first call that fails. A grant for that call may not be enough for the next one, or may be for
-the wrong app, since a call is admitted before its request is read."""
+A command may make several calls, and the cluster refuses the first one that the caller has no right to. A grant for
+that call may not be enough for the next one. It may also be for the wrong app, since the cluster authorizes a call
+before it reads the request.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +33,13 @@ def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> Co
     if refusal_code(cause) != MISSING_RIGHT or cause.code() != grpc.StatusCode.PERMISSION_DENIED:
         return failure
     with contextlib.suppress(CommandFailed):
-        about = getattr(options, "about", "")
+        explicit_target = getattr(options, "about", "")
         names = getattr(options, "names", None) or [getattr(options, "volume", "") or getattr(options, "name", "")]
-        of_volume = options.command_words == ["backup", "ls"] and options.volume  # this form needs no admin
-        command = ["volume", "backups"] if of_volume else options.command_words
-        action, target = action_of([*command, about or names[0] or ""])
+        lists_volume_backups = options.command_words == ["backup", "ls"] and options.volume  # this form needs no admin
+        command = ["volume", "backups"] if lists_volume_backups else options.command_words
+        action, target = action_of([*command, explicit_target or names[0] or ""])
         pulls_first = options.command_words == ["debug"]
-        if not (about or is_shared(target) or action == Verb.ADMIN.value or pulls_first):
+        if not (explicit_target or is_shared(target) or action == Verb.ADMIN.value or pulls_first):
             return failure
         if action == "RemoveApp" and options.volumes:
             action = Verb.MANAGE.value

@@ -89,11 +89,11 @@ def _wait(wait: Wait, operation: str, number: int) -> None:
             phase_since_s = time.monotonic()
             _print_progress(f"{_phase(reply.rotation)}.")
             cluster.reconnect()  # reconnecting updates the stored context
-        awaited = _format_waiting(reply)
-        if awaited not in ("", last_printed) and time.monotonic() - phase_since_s > QUIET_SECONDS:
-            _print_progress(f"  {awaited}")
-            last_printed = awaited
-        hint = f" {awaited} To go on without a host, repeat the command with --skip HOST." if awaited else ""
+        waiting_text = _format_waiting(reply)
+        if waiting_text not in ("", last_printed) and time.monotonic() - phase_since_s > QUIET_SECONDS:
+            _print_progress(f"  {waiting_text}")
+            last_printed = waiting_text
+        hint = f" {waiting_text} To go on without a host, repeat the command with --skip HOST." if waiting_text else ""
         wait.unfinished = f"it continues.{hint}"
 
 
@@ -107,11 +107,11 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
     if rotation.phase in PHASES:
         yield f"{_phase(rotation)}. See: fairway cluster rotation"
         yield from filter(None, [_format_waiting(reply)])
-    for what, unix_ms in (
+    for label, unix_ms in (
         ("CA:         ", rotation.ca_replaced_unix_ms),
         ("Cluster key:", rotation.key_replaced_unix_ms),
     ):
-        yield f"{what} {f'replaced {humanize.timestamp(unix_ms)}' if unix_ms else 'never replaced'}"
+        yield f"{label} {f'replaced {humanize.timestamp(unix_ms)}' if unix_ms else 'never replaced'}"
     if reply.absent_nodes and rotation.number:
         yield f"Not waited for: {_format_names(list(reply.absent_nodes))}. They catch up unless you remove them."
     if rotation.stolen:
@@ -119,8 +119,10 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
     elif rotation.key and not rotation.ca:
         yield f"This rotation does not replace the CA: a thief would still have its key. {AFTER_THEFT}"
     elif rotation.ca:
-        kept = "join tokens and operators' contexts" if rotation.key else "the cluster key, join tokens and contexts"
-        yield f"This rotation leaves {kept} valid. {AFTER_THEFT}"
+        still_valid = (
+            "join tokens and operators' contexts" if rotation.key else "the cluster key, join tokens and contexts"
+        )
+        yield f"This rotation leaves {still_valid} valid. {AFTER_THEFT}"
 
 
 def _format_exposed(reply: GetRotationReply) -> Iterator[str]:
@@ -132,7 +134,7 @@ def _format_exposed(reply: GetRotationReply) -> Iterator[str]:
 
 
 def _phase(rotation: Rotation) -> str:
-    replaced = [name for name, wanted in (("CA", rotation.ca), ("cluster key", rotation.key)) if wanted]
+    replaced = [name for name, is_replaced in (("CA", rotation.ca), ("cluster key", rotation.key)) if is_replaced]
     return PHASES[rotation.phase].format(" and ".join(replaced))
 
 
@@ -141,8 +143,10 @@ def _format_waiting(reply: GetRotationReply) -> str:
 
 
 def _format_names(names: list[str], count: int = 0, separator: str = ", ") -> str:
-    more = max(count, len(names)) - NAMES_SHOWN_MAX
-    return separator.join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more (see -o json)" if more > 0 else "")
+    omitted_count = max(count, len(names)) - NAMES_SHOWN_MAX
+    return separator.join(names[:NAMES_SHOWN_MAX]) + (
+        f" and {omitted_count} more (see -o json)" if omitted_count > 0 else ""
+    )
 
 
 def _print_progress(text: str) -> None:

@@ -26,22 +26,22 @@ def _read_contexts() -> contexts.Contexts:
 def ls(options: argparse.Namespace) -> int:
     from cli.printing import output  # imported late: not every command here needs protobuf
 
-    known = _read_contexts()
-    ordered = [known.known[name] for name in sorted(known.known)]
+    saved_contexts = _read_contexts()
+    sorted_contexts = [saved_contexts.known[name] for name in sorted(saved_contexts.known)]
     if options.quiet:
-        print("".join(f"{context.name}\n" for context in ordered), end="")
+        print("".join(f"{context.name}\n" for context in sorted_contexts), end="")
         return EXIT_OK
     items = []
     rows = []
-    for context in ordered:
-        validity = expiry.of_context(known, context)
+    for context in sorted_contexts:
+        validity = expiry.of_context(saved_contexts, context)
         ends_unix_ms, warning = (validity.ends_unix_ms, validity.warning(context.name)) if validity else (0, "")
-        current = context.name == known.current
+        is_current = context.name == saved_contexts.current
         items.append(
-            {**dataclasses.asdict(context), "current": current, "expires_unix_ms": ends_unix_ms, "warning": warning}
+            {**dataclasses.asdict(context), "current": is_current, "expires_unix_ms": ends_unix_ms, "warning": warning}
         )
         expires = expiry.date(ends_unix_ms) if validity else "-"
-        rows.append(("*" if current else "", context.name, ",".join(context.addresses), expires))
+        rows.append(("*" if is_current else "", context.name, ",".join(context.addresses), expires))
     if options.output == "json":
         output.print_json(items)
         return EXIT_OK
@@ -65,7 +65,7 @@ def create(options: argparse.Namespace) -> int:
 
     if options.name:
         contexts.check_name(options.name)
-    given = [_check_address(address, by_ssh=False) for address in options.address]
+    addresses = [_check_address(address, by_ssh=False) for address in options.address]
     key = new_private_key()
     request = CreateContextRequest(request_pem=certificate_request_pem(key), label=options.label)
     with contextlib.closing(connect_local(options)) as daemon:
@@ -75,20 +75,24 @@ def create(options: argparse.Namespace) -> int:
     name = options.name or reply.cluster_name
     voters = list(reply.voter_addresses)
     pem = {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}
-    revoke = f"`fairway auth revoke {reply.admin}` revokes it."
+    revoke_hint = f"`fairway auth revoke {reply.admin}` revokes it."
     if options.export:
-        print(contexts.export_text(name, list(dict.fromkeys(given + voters)), pem, reply.cluster_id, voters), end="")
-        print(f"Created the admin {reply.admin}; {revoke}", file=sys.stderr)
+        print(
+            contexts.export_text(name, list(dict.fromkeys(addresses + voters)), pem, reply.cluster_id, voters), end=""
+        )
+        print(f"Created the admin {reply.admin}; {revoke_hint}", file=sys.stderr)
         return EXIT_OK
-    known = _known_or_new()
-    if (before := known.known.get(name)) is not None and before.cluster_id == reply.cluster_id:
-        given += [address for address in before.addresses if address not in contexts.voters_of(known, before)]
-    name = contexts.add(known, name, list(dict.fromkeys(given + voters)), pem, reply.cluster_id, voters)
-    text = f"Stored the context {name} for the new admin {reply.admin}; {revoke}{_how_to_use(name)}"
+    saved_contexts = _read_or_reset_contexts()
+    if (existing := saved_contexts.known.get(name)) is not None and existing.cluster_id == reply.cluster_id:
+        addresses += [
+            address for address in existing.addresses if address not in contexts.voters_of(saved_contexts, existing)
+        ]
+    name = contexts.add(saved_contexts, name, list(dict.fromkeys(addresses + voters)), pem, reply.cluster_id, voters)
+    text = f"Stored the context {name} for the new admin {reply.admin}; {revoke_hint}{_how_to_use(name)}"
     return output.print_result(options, {"context": name, "admin": reply.admin}, text)
 
 
-def _known_or_new() -> contexts.Contexts:
+def _read_or_reset_contexts() -> contexts.Contexts:
     """Reads the contexts. Moves a damaged contexts.json aside, so that it cannot lock root out."""
     from cli.printing import output
 
@@ -97,21 +101,21 @@ def _known_or_new() -> contexts.Contexts:
     except CommandFailed as failure:
         folder = contexts.folder_of(os.environ)
         try:
-            descriptor, aside = tempfile.mkstemp(prefix="contexts.json.damaged-", dir=folder)
+            descriptor, moved_path = tempfile.mkstemp(prefix="contexts.json.damaged-", dir=folder)
             os.close(descriptor)
-            (folder / "contexts.json").replace(aside)
+            (folder / "contexts.json").replace(moved_path)
         except OSError:
             raise failure from None
-        output.warn(f"contexts.json could not be read, and was moved to {aside}")
+        output.warn(f"contexts.json could not be read, and was moved to {moved_path}")
         return contexts.Contexts(folder)
 
 
 def add(options: argparse.Namespace) -> int:
     urls = [_check_address(url, by_ssh=True) for url in options.urls]
-    known = _read_contexts()
-    if options.name in known.known:
+    saved_contexts = _read_contexts()
+    if options.name in saved_contexts.known:
         raise CommandFailed(f"context {options.name}", "it exists already; see: fairway context update --help")
-    name = contexts.add(known, options.name, urls, {})
+    name = contexts.add(saved_contexts, options.name, urls, {})
     print(f"Stored the context {name}.{_how_to_use(name)}")
     return EXIT_OK
 
@@ -119,10 +123,10 @@ def add(options: argparse.Namespace) -> int:
 def update(options: argparse.Namespace) -> int:
     if not options.add_address and not options.remove_address:
         raise CommandFailed("context update", "give --add-address or --remove-address", EXIT_USAGE)
-    known = _read_contexts()
-    context = known.find(options.name)
+    saved_contexts = _read_contexts()
+    context = saved_contexts.find(options.name)
     added = [_check_address(address, by_ssh=context.is_ssh) for address in options.add_address]
-    addresses = contexts.change_addresses(known, options.name, added, options.remove_address)
+    addresses = contexts.change_addresses(saved_contexts, options.name, added, options.remove_address)
     print(f"The addresses of {options.name} are {', '.join(addresses)}.")
     return EXIT_OK
 

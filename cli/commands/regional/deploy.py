@@ -41,11 +41,13 @@ from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto import control_pb2
 from proto.rules.levels import RELEASES_LEVEL
 
-_LEFT_TO_PEOPLE = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # these never trigger a rollback
+_NO_ROLLBACK_EXIT_CODES = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # the user decides
 
 
 @dataclass
 class Wave:
+    """Holds the request and the progress of the deploy to one region."""
+
     region: str
     cluster: Cluster
     project: Project
@@ -66,8 +68,8 @@ def plan(options: argparse.Namespace) -> int:
     with _waves(options, connect(options)) as waves:
         plans = [_plan(wave, sys.stderr if as_json else sys.stdout) for wave in waves]
     if as_json:
-        found = zip(waves, plans, strict=True)
-        output.print_json([{"region": wave.region, **output.plain(reply)} for wave, reply in found])
+        pairs = zip(waves, plans, strict=True)
+        output.print_json([{"region": wave.region, **output.plain(reply)} for wave, reply in pairs])
         return EXIT_OK
     for wave, reply in zip(waves, plans, strict=True):
         print("\n  ".join([_heading(wave), *single.render_plan(wave.app, reply, output.colours(sys.stdout))]))
@@ -91,12 +93,12 @@ def deploy(options: argparse.Namespace) -> int:
             try:
                 with named_failures(wave.region):
                     _deploy(options, wave, timeout_ms, settle_ms, stream)
-            except CommandFailed as failed:
-                failure = failed
-                wave.problem = failed.message
-                wave.state = "unfinished" if failed.exit_code in _LEFT_TO_PEOPLE else "failed"
+            except CommandFailed as error:
+                failure = error
+                wave.problem = error.message
+                wave.state = "unfinished" if error.exit_code in _NO_ROLLBACK_EXIT_CODES else "failed"
                 break
-        if failure is not None and options.rollback and failure.exit_code not in _LEFT_TO_PEOPLE:
+        if failure is not None and options.rollback and failure.exit_code not in _NO_ROLLBACK_EXIT_CODES:
             print(f"Rolling back: {failure}", file=stream)
             failure.exit_code = _roll_back(waves, failure.exit_code, timeout_ms, stream)
     if options.output == "json":
@@ -110,21 +112,21 @@ def deploy(options: argparse.Namespace) -> int:
 
 @contextlib.contextmanager
 def _waves(options: argparse.Namespace, home: Cluster) -> Iterator[list[Wave]]:
-    listed = list_regions(home)
-    piped = STANDARD_INPUT in (*options.file, *options.files)
+    regions = list_regions(home)
+    reads_stdin = STANDARD_INPUT in (*options.file, *options.files)
     stdin = sys.stdin
-    text = sys.stdin.buffer.read(FILE_BYTES_MAX + 1) if piped else b""
+    text = sys.stdin.buffer.read(FILE_BYTES_MAX + 1) if reads_stdin else b""
     with contextlib.ExitStack() as stack:
         waves = []
-        for name in chosen_regions(options.regions, listed):
+        for name in chosen_regions(options.regions, regions):
             try:
-                if piped:
+                if reads_stdin:
                     sys.stdin = io.TextIOWrapper(io.BytesIO(text))
                 with named_failures(name):
                     project, request = single.read_request(options, name)
             finally:
                 sys.stdin = stdin
-            cluster = stack.enter_context(in_region(home, name, listed))
+            cluster = stack.enter_context(in_region(home, name, regions))
             waves.append(Wave(name, cluster, project, request, Warnings(f"{name}: ")))
         yield waves
 
@@ -141,18 +143,18 @@ def _plan(wave: Wave, stream: TextIO) -> control_pb2.PlanAppReply:
 def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], stream: TextIO) -> None:
     """Runs the checks, confirmations and uploads for all regions before any service changes."""
     for wave in waves:
-        planned = _plan(wave, io.StringIO())
-        print(f"{_heading(wave)}: {single.counts(planned)}", file=stream)
+        plan_reply = _plan(wave, io.StringIO())
+        print(f"{_heading(wave)}: {single.counts(plan_reply)}", file=stream)
         with named_failures(wave.region):
             if not options.pull:
-                require_loaded(home, wave.cluster, wave.region, wave.request.app, planned)
-            if planned.other_project and not options.take_over:
-                confirm_take_over(wave.app, planned)
+                require_loaded(home, wave.cluster, wave.region, wave.request.app, plan_reply)
+            if plan_reply.other_project and not options.take_over:
+                confirm_take_over(wave.app, plan_reply)
             single.require_known_losses(options, wave.cluster)
             single.name_files(wave.project)
-            single.show_outline(planned)
-        wave.warnings.show(planned)
-        wave.request.take_over = options.take_over or planned.other_project
+            single.show_outline(plan_reply)
+        wave.warnings.show(plan_reply)
+        wave.request.take_over = options.take_over or plan_reply.other_project
     for wave in waves:
         cluster = wave.cluster
         project = wave.project
@@ -160,9 +162,9 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
         with named_failures(wave.region):
             single.ship_files(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
             single.prepare_images(options, cluster, project, wave.request, stream)
-            ask = partial(single.ask_for_plan, cluster, f"deploy {wave.app}", project, wave.request)
+            fetch_plan = partial(single.ask_for_plan, cluster, f"deploy {wave.app}", project, wave.request)
             if may_stop(options):  # a new image may cause changes that the first plan did not include
-                confirm_losses(options, wave.app, ask(), wave.warnings, ask)
+                confirm_losses(options, wave.app, fetch_plan(), wave.warnings, fetch_plan)
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
 
@@ -186,10 +188,10 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms:
     wave.warnings.show(reply.plan)
     if options.detach:
         return
-    following = single.following_of(wave.request, reply, settle_ms)
-    done = f"Deployed {wave.app} in {wave.region}"
+    rollout = single.following_of(wave.request, reply, settle_ms)
+    success_message = f"Deployed {wave.app} in {wave.region}"
     rolls_back = wave.request.app.roll_back_on_failure
-    if follow_deploy(wave.cluster, following, reply, timeout_ms, stream, done, rolls_back) != EXIT_OK:
+    if follow_deploy(wave.cluster, rollout, reply, timeout_ms, stream, success_message, rolls_back) != EXIT_OK:
         raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
 
@@ -200,8 +202,8 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
     Starts every rollback before waiting for any, so that they finish even if this command is interrupted. A region that
     cannot be rolled back does not block the others.
     """
-    failed = next(wave for wave in waves if wave.state == "failed")
-    begun = []
+    failed_wave = next(wave for wave in waves if wave.state == "failed")
+    started_rollbacks = []
     complete = True
     for wave in reversed(waves):
         if wave.rollback is None:
@@ -211,10 +213,10 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
                 complete = False
                 output.warn(f"{wave.region}: it is not known whether the deploy began there; it was not rolled back")
             continue
-        reason = wave.problem if wave is failed else f"the same deploy failed in region {failed.region}"
+        reason = wave.problem if wave is failed_wave else f"the same deploy failed in region {failed_wave.region}"
         wave.rollback.begin(wave.reply, reason)
-        begun.append((wave, wave.rollback))
-    for wave, rollback in begun:
+        started_rollbacks.append((wave, wave.rollback))
+    for wave, rollback in started_rollbacks:
         rollback.wait(timeout_ms)
         problems = rollback.left
         for problem in problems:
@@ -222,7 +224,7 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
         wave.state = "not fully rolled back" if problems else "rolled back"
         wave.problem = "; ".join(filter(None, (wave.problem, *problems)))
         complete &= not problems
-    if begun and complete:
+    if started_rollbacks and complete:
         return EXIT_ROLLED_BACK
     return EXIT_TASKS_FAILED if exit_code == EXIT_ROLLED_BACK else exit_code
 

@@ -15,8 +15,8 @@ from proto import control_pb2
 
 def _images_of(app: control_pb2.AppSpec) -> list[str]:
     containers = [spec.container for spec in app.services.values()]
-    of_init_tasks = {init.image for container in containers for init in container.init_tasks}
-    return sorted(({container.image for container in containers} | of_init_tasks) - {""})
+    init_images = {init.image for container in containers for init in container.init_tasks}
+    return sorted(({container.image for container in containers} | init_images) - {""})
 
 
 def require_loaded(
@@ -26,9 +26,11 @@ def require_loaded(
 
     Pulling it instead is unsafe: a registry's image of the same name may belong to somebody else.
     """
-    built = {name for image in plan.images_to_build for name in full_names(image)}
-    for image in _images_of(app) if remote is not home else ():
-        if not built.isdisjoint(full_names(image)):
+    built_names = {name for image in plan.images_to_build for name in full_names(image)}
+    if remote is home:
+        return
+    for image in _images_of(app):
+        if not built_names.isdisjoint(full_names(image)):
             continue
         home_image = inspect_image(home, image, app.name)
         if (
@@ -42,15 +44,17 @@ def require_loaded(
 
 def warn_of_differences(apps: Sequence[tuple[str, Cluster, control_pb2.AppSpec]]) -> None:
     """Warns if regions have different images under the same name and architecture."""
-    found: dict[tuple[str, str], dict[str, str]] = {}
+    digests_by_image: dict[tuple[str, str], dict[str, str]] = {}
     if len(apps) > 1:
         for region, cluster, app in apps:
             for image in _images_of(app):
                 with named_failures(region):
                     reply = inspect_image(cluster, image, app.name)
                 if reply is not None:
-                    found.setdefault((image, reply.image.architecture), {})[region] = reply.image.config_digest
-    for (image, _), digests in found.items():
+                    digests_by_image.setdefault((image, reply.image.architecture), {})[region] = (
+                        reply.image.config_digest
+                    )
+    for (image, _), digests in digests_by_image.items():
         if len(set(digests.values())) > 1:
             places = ", ".join(f"{region} has {digest[:19]}" for region, digest in digests.items())
             output.warn(f"image {image} differs: {places}; use --build, --pull always or `image load --regions`")

@@ -17,12 +17,12 @@ from proto.regions_api_pb2 import ListRegionsReply
 
 
 def ps(options: argparse.Namespace) -> int:
-    found: list[dict[str, Any]] = []
+    json_items: list[dict[str, Any]] = []
 
-    def show(name: str, there: Cluster) -> None:
-        listing = apps.find_tasks(options, there)
+    def show(name: str, cluster: Cluster) -> None:
+        listing = apps.find_tasks(options, cluster)
         if options.output == "json" and not options.quiet:
-            found.extend({"region": name, **output.plain(task)} for task in listing.tasks)
+            json_items.extend({"region": name, **output.plain(task)} for task in listing.tasks)
             return
         if not options.quiet:
             print(f"{'' if name == names[0] else chr(10)}Region {name}:")
@@ -31,41 +31,41 @@ def ps(options: argparse.Namespace) -> int:
     if app := chosen_app():  # the app may run only in other regions
         options.targets = [target if "/" in target else f"{app}/{target}" for target in options.targets] or [app]
     home = apps.connect_for_tasks(options)
-    listed = list_regions(home)
-    names = chosen_regions(options.regions, listed)
-    failures = _for_each_region(home, listed, names, show)
+    regions = list_regions(home)
+    names = chosen_regions(options.regions, regions)
+    failures = _for_each_region(home, regions, names, show)
     if options.output == "json" and not options.quiet:
-        output.print_json(found)
+        output.print_json(json_items)
     return conclude("ps", names, failures)
 
 
 def status(options: argparse.Namespace) -> int:
-    found: list[dict[str, Any]] = []
+    json_items: list[dict[str, Any]] = []
 
-    def show(name: str, there: Cluster) -> None:
-        facts = clusters.read_status(there)
+    def show(name: str, cluster: Cluster) -> None:
+        region_status = clusters.read_status(cluster)
         if options.output == "json":
-            found.append({"region": name, **clusters.plain_status(*facts, None)})
+            json_items.append({"region": name, **clusters.plain_status(*region_status, None)})
         else:
             print(f"{'' if name == names[0] else chr(10)}Region {name}:")
-            clusters.print_status(options, *facts, None)
+            clusters.print_status(options, *region_status, None)
 
     home = connect(options, all_tenants=True)
-    listed = list_regions(home)
-    names = chosen_regions(options.regions, listed)
-    failures = _for_each_region(home, listed, names, show)
+    regions = list_regions(home)
+    names = chosen_regions(options.regions, regions)
+    failures = _for_each_region(home, regions, names, show)
     if options.output == "json":
-        output.print_json(found)
+        output.print_json(json_items)
     return conclude("status", names, failures)
 
 
 def _for_each_region(
-    home: Cluster, listed: ListRegionsReply, names: Sequence[str], show: Callable[[str, Cluster], None]
+    home: Cluster, regions: ListRegionsReply, names: Sequence[str], show: Callable[[str, Cluster], None]
 ) -> dict[str, CommandFailed]:
     failures = {}
     for name in names:
         try:
-            with reading_region(home, name, listed) as cluster:
+            with reading_region(home, name, regions) as cluster:
                 show(name, cluster)
         except CommandFailed as failure:
             failures[name] = failure

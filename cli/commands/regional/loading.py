@@ -24,9 +24,9 @@ def load(options: argparse.Namespace) -> int:
         raise CommandFailed(operation, "--regions needs an archive, not --from-containerd", EXIT_USAGE)
     warn_of_containerd_options(options)
     home = connect(options)
-    listed = list_regions(home)
-    names = chosen_regions(options.regions, listed)
-    loaded: list[dict[str, Any]] = []
+    regions = list_regions(home)
+    names = chosen_regions(options.regions, regions)
+    json_items: list[dict[str, Any]] = []
     with contextlib.ExitStack() as stack:
         file = stack.enter_context(open_archive(options.file))
         if not file.seekable():
@@ -37,17 +37,17 @@ def load(options: argparse.Namespace) -> int:
             except OSError as error:
                 raise CommandFailed(operation, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
         for name in names:
-            with in_region(home, name, listed) as cluster, named_failures(name):
+            with in_region(home, name, regions) as cluster, named_failures(name):
                 reply = image_archives.load(
                     cluster, operation, lambda: file_chunks(file), LoadImageRequest(name=options.name)
                 )
             for warning in reply.warnings:
                 output.warn(f"{name}: {warning}")
             for image in reply.images:
-                loaded.append({"region": name, **output.plain(image)})
+                json_items.append({"region": name, **output.plain(image)})
                 if options.output != "json":
                     size = humanize.size(image.size_bytes)
                     print(f"Loaded {image.meta.name} in {name} ({size}, {image.manifest_digest})")
     if options.output == "json":
-        output.print_json(loaded)
+        output.print_json(json_items)
     return EXIT_OK

@@ -26,45 +26,45 @@ def logs(options: argparse.Namespace) -> int:
     if not options.targets:  # the current folder's app may run only in other regions
         options.targets = [app] if (app := app_here()) else or_app_here(home, "logs", [])
     log_request(options)
-    listed = list_regions(home)
-    names = chosen_regions(options.regions, listed)
+    regions = list_regions(home)
+    names = chosen_regions(options.regions, regions)
     printers = {name: Printer(options, name) for name in names}
     failures: dict[str, CommandFailed] = {}
-    arrived: queue.Queue[tuple[str, Lines | Exception | None]] = queue.Queue(QUEUED_CHUNKS_MAX)
+    results: queue.Queue[tuple[str, Lines | Exception | None]] = queue.Queue(QUEUED_CHUNKS_MAX)
 
-    def read(name: str, take: Callable[[Lines], None]) -> None:
-        with reading_region(home, name, listed) as cluster:
+    def read(name: str, on_lines: Callable[[Lines], None]) -> None:
+        with reading_region(home, name, regions) as cluster:
             if cluster is not home:
                 list_regions(cluster)  # check that the region answers, since the log stream has no timeout
             for lines in read_lines(options, cluster, log_request(options)):
-                take(lines)
+                on_lines(lines)
 
     def follow(name: str) -> None:
         try:
-            read(name, lambda lines: arrived.put((name, lines)))
+            read(name, lambda lines: results.put((name, lines)))
         except Exception as error:  # handled by the main thread
-            arrived.put((name, error))
+            results.put((name, error))
         else:
-            arrived.put((name, None))
+            results.put((name, None))
 
-    following = set(names) if options.follow and len(names) > 1 else set()
+    followed_regions = set(names) if options.follow and len(names) > 1 else set()
     for name in names:
-        if following:
+        if followed_regions:
             threading.Thread(target=follow, args=(name,), daemon=True).start()
             continue
         try:
             read(name, printers[name].print_all)
         except CommandFailed as failure:
             failures[name] = failure
-    while following:
-        name, result = arrived.get()
+    while followed_regions:
+        name, result = results.get()
         if isinstance(result, tuple):
             printers[name].print_all(result)
             continue
-        following.remove(name)
+        followed_regions.remove(name)
         if isinstance(result, CommandFailed):
             failures[name] = result
-            if following and not is_not_found(result):
+            if followed_regions and not is_not_found(result):
                 output.warn(f"{about_region(name, result)}; it is not followed any further")
         elif result is not None:
             raise result

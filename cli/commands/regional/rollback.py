@@ -50,19 +50,19 @@ class RegionRollback:
         self._reply: control_pb2.DeployAppReply | None = None
         self._restored: dict[str, int] = {}  # service name -> store revision at which it was rolled back
 
-    def begin(self, deployed: control_pb2.DeployAppReply, reason: str) -> None:
+    def begin(self, deploy_reply: control_pb2.DeployAppReply, reason: str) -> None:
         """Requests all changes of the rollback. The region then completes them without this client."""
         try:
-            if not self.before or deployed.app.release < 2:
-                self._restore_services(deployed)
-            elif deployed.app.release != self._release:
-                self._restore_release(deployed, reason)
+            if not self.before or deploy_reply.app.release < 2:
+                self._restore_services(deploy_reply)
+            elif deploy_reply.app.release != self._release:
+                self._restore_release(deploy_reply, reason)
         except CommandFailed as failure:
             self.left.append(str(failure))
-        self.left += [f"volume {name} keeps its new settings" for name in deployed.plan.volumes_changed]
+        self.left += [f"volume {name} keeps its new settings" for name in deploy_reply.plan.volumes_changed]
 
     def wait(self, timeout_ms: int) -> None:
-        """Waits until the earlier versions run. Raises KeyboardInterrupt."""
+        """Waits until the earlier versions run. Raises KeyboardInterrupt if the wait is interrupted."""
         try:
             if self._reply is not None:
                 heading = f"Rolling back {self.app} in {self.region} to release {self._reply.back_to}."
@@ -71,16 +71,16 @@ class RegionRollback:
                     raise KeyboardInterrupt
             for name, revision in self._restored.items():
                 tasks = control_pb2.ListTasksRequest(app=self.app, service=name, all=True)
-                following = FollowedRollout(f"rollback {self.app}/{name}", tasks, revision, services={name})
-                done = f"Rolled back {self.app}/{name} in {self.region}"
-                if following.follow(self.cluster, timeout_ms, Live(self.stream), done) != EXIT_OK:
+                rollout = FollowedRollout(f"rollback {self.app}/{name}", tasks, revision, services={name})
+                success_message = f"Rolled back {self.app}/{name} in {self.region}"
+                if rollout.follow(self.cluster, timeout_ms, Live(self.stream), success_message) != EXIT_OK:
                     raise KeyboardInterrupt
         except CommandFailed as failure:
             self.left.append(str(failure))
 
-    def _restore_release(self, deployed: control_pb2.DeployAppReply, reason: str) -> None:
+    def _restore_release(self, deploy_reply: control_pb2.DeployAppReply, reason: str) -> None:
         """Rolls the release back, unless the region already has. The region refuses if a newer deploy exists."""
-        number = deployed.app.release
+        number = deploy_reply.app.release
         listing = list_releases(self.cluster, self.app)
         request = RollBackAppRequest(app=self.app, failed_release=number, failure=reason)
         request.request_id = secrets.token_hex(13)
@@ -91,18 +91,20 @@ class RegionRollback:
         self._reply = self.cluster.ask(f"rollback {self.app}", repeatable=True).RollBackApp(request)
         for warning in self._reply.plan.warnings:
             output.warn(f"{self.region}: {warning}")
-        scaled = {change.service for change in deployed.plan.changes if change.replicas_before != change.replicas_after}
+        scaled = {
+            change.service for change in deploy_reply.plan.changes if change.replicas_before != change.replicas_after
+        }
         for name, service in services_of(self.cluster, self.app).items():
             if name in scaled and name in self.before and not (service.skipped or is_job(service)):
                 _restore_scale(self.cluster, self.before[name], service)  # releases do not record `fairway scale`
 
-    def _restore_services(self, deployed: control_pb2.DeployAppReply) -> None:
+    def _restore_services(self, deploy_reply: control_pb2.DeployAppReply) -> None:
         """Undoes each service's change separately, for a new app or a cluster that is too old for releases."""
         current = services_of(self.cluster, self.app)
-        if any(service.deployed > deployed.app.generation for service in current.values()):
+        if any(service.deployed > deploy_reply.app.generation for service in current.values()):
             self.left.append(f"{self.app} has been deployed again since, and stays as it is")
             return
-        for change in deployed.plan.changes:
+        for change in deploy_reply.plan.changes:
             if change.action == Change.REMOVE:
                 self.left.append(f"{self.app}/{change.service} was removed; deploy the earlier files to have it back")
             elif change.action != Change.UNCHANGED and change.service in current:
@@ -124,30 +126,33 @@ class RegionRollback:
             self.left.append(f"job {qualified_name} stays as it is: a rollback would run its earlier version")
         else:
             service, self._restored[name] = _restore(self.cluster, previous, service)
-            if kept := _differences(previous, service):
-                self.left.append(f"{qualified_name} keeps its new {', '.join(kept)}")
+            if unrestored := _differences(previous, service):
+                self.left.append(f"{qualified_name} keeps its new {', '.join(unrestored)}")
 
 
-def _restore(cluster: Cluster, was: Service, service: Service) -> tuple[Service, int]:
-    qualified_name = f"{was.app}/{was.meta.name}"
+def _restore(cluster: Cluster, previous: Service, service: Service) -> tuple[Service, int]:
+    qualified_name = f"{previous.app}/{previous.meta.name}"
     revision = 0
-    is_back = service.rollout.generation == service.generation and service.rollout.back_to  # by its failure_action
-    if service.generation != was.generation and not is_back:
-        request = Steer(service=qualified_name, action=Steer.ROLL_BACK, to_revision=was.generation)
+    # The service's failure_action may have rolled it back already.
+    is_rolled_back = service.rollout.generation == service.generation and service.rollout.back_to
+    if service.generation != previous.generation and not is_rolled_back:
+        request = Steer(service=qualified_name, action=Steer.ROLL_BACK, to_revision=previous.generation)
         reply = cluster.ask(f"roll back {qualified_name}").SteerRollout(request)
         service = reply.service
         revision = reply.revision
-    return _restore_scale(cluster, was, service), revision
+    return _restore_scale(cluster, previous, service), revision
 
 
-def _restore_scale(cluster: Cluster, was: Service, service: Service) -> Service:
-    if service.spec.replicas == was.spec.replicas or service.spec.HasField("autoscale"):
+def _restore_scale(cluster: Cluster, previous: Service, service: Service) -> Service:
+    if service.spec.replicas == previous.spec.replicas or service.spec.HasField("autoscale"):
         return service
-    request = control_pb2.ScaleServiceRequest(service=f"{was.app}/{was.meta.name}", replicas=was.spec.replicas)
+    request = control_pb2.ScaleServiceRequest(
+        service=f"{previous.app}/{previous.meta.name}", replicas=previous.spec.replicas
+    )
     return cluster.ask(f"scale {request.service}", repeatable=True).ScaleService(request).service
 
 
-def _differences(was: Service, service: Service) -> list[str]:
+def _differences(previous: Service, service: Service) -> list[str]:
     """Returns the spec fields that still differ. Revisions omit settings that need no new tasks, so those remain."""
-    names = (field.name for field in was.spec.DESCRIPTOR.fields)
-    return [name for name in names if getattr(was.spec, name) != getattr(service.spec, name)]
+    names = (field.name for field in previous.spec.DESCRIPTOR.fields)
+    return [name for name in names if getattr(previous.spec, name) != getattr(service.spec, name)]

@@ -16,16 +16,16 @@ from cli.progress.stages import ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, host_pb2, objects_pb2
 
-EXIT_NOT_STARTED = 125  # as docker run: the task could not be started
-_EVER_S = 10 * 365 * 86_400.0
+EXIT_NOT_STARTED = 125  # the task could not be started; `docker run` uses the same status
+_FOREVER_S = 10 * 365 * 86_400.0
 
 
 def check(options: argparse.Namespace) -> None:
     """Raises CommandFailed if the options conflict, or if -t is given without a terminal."""
     if not (options.interactive or options.tty):
         return
-    for name, given in (("--detach", options.detach), ("--timeout", bool(options.timeout))):
-        if given:
+    for name, is_set in (("--detach", options.detach), ("--timeout", bool(options.timeout))):
+        if is_set:
             raise CommandFailed("run", f"{name} cannot be combined with -i and -t", EXIT_USAGE)
     if options.tty and not sys.stdin.isatty():
         raise CommandFailed("run", "standard input is not a terminal; remove -t", EXIT_USAGE)
@@ -37,16 +37,16 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
     The task does not start until this command attaches, and it ends when this command does.
     """
     timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else 0
-    deadline_s = time.monotonic() + (timeout_ms / 1000 or _EVER_S)
-    timed_out = CommandFailed(
+    deadline_s = time.monotonic() + (timeout_ms / 1000 or _FOREVER_S)
+    timeout_error = CommandFailed(
         operation, f"not done after {humanize.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT
     )
     try:
-        task = _placed_task(cluster, operation, app, service, revision, deadline_s)
+        task = _wait_for_placement(cluster, operation, app, service, revision, deadline_s)
     except WaitedTooLong:
-        raise timed_out from None
+        raise timeout_error from None
     if ended(task):
-        return _not_started(operation, task)
+        return _raise_not_started(operation, task)
     start = host_pb2.ExecStart(task_id=task.meta.id, attach=True, tty=options.tty, stdin=options.interactive)
     session = Session(
         connect(options),
@@ -64,37 +64,37 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
         if failure.exit_code != EXIT_FAILED:
             raise
         # The task may have failed before the session attached.
-        latest = _latest(cluster, operation, app, service)
+        latest = _latest_task(cluster, operation, app, service)
         if latest is None or latest.status.state != objects_pb2.TASK_STATE_FAILED or latest.status.started_unix_ms:
             raise
-        return _not_started(operation, latest)
+        return _raise_not_started(operation, latest)
     finally:
         timer.cancel()
     if session.left and status == EXIT_TIMED_OUT:
-        raise timed_out
+        raise timeout_error
     return status
 
 
-def _not_started(operation: str, task: objects_pb2.Task) -> int:
+def _raise_not_started(operation: str, task: objects_pb2.Task) -> int:
     raise CommandFailed(operation, task.status.message or "it failed", task.status.exit_code or EXIT_NOT_STARTED)
 
 
-def _latest(cluster: Cluster, operation: str, app: str, service: str) -> objects_pb2.Task | None:
+def _latest_task(cluster: Cluster, operation: str, app: str, service: str) -> objects_pb2.Task | None:
     request = control_pb2.ListTasksRequest(app=app, service=service, all=True)
     reply = cluster.read(operation).ListTasks(request)
     return reply.tasks[0] if reply.tasks else None
 
 
-def _placed_task(
+def _wait_for_placement(
     cluster: Cluster, operation: str, app: str, service: str, revision: int, deadline_s: float
 ) -> objects_pb2.Task:
     """Returns the service's only task once it has a host or has ended, printing why it is pending meanwhile.
 
     Raises CommandFailed or WaitedTooLong.
     """
-    watched = control_pb2.ListTasksRequest(app=app, service=service, all=True)
+    request = control_pb2.ListTasksRequest(app=app, service=service, all=True)
     last_reason = ""
-    for listing in watch_tasks(cluster, operation, watched, deadline_s):
+    for listing in watch_tasks(cluster, operation, request, deadline_s):
         if listing.revision < revision:
             continue
         if not listing.services:

@@ -32,7 +32,7 @@ def partition(options: argparse.Namespace) -> int:
 
 
 def cpu(options: argparse.Namespace) -> int:
-    return _run(options, TaskFault(kind=TaskFault.KIND_CPU, workers=_count("--workers", options.workers)))
+    return _run(options, TaskFault(kind=TaskFault.KIND_CPU, workers=_require_count("--workers", options.workers)))
 
 
 def disk(options: argparse.Namespace) -> int:
@@ -47,7 +47,7 @@ def disk(options: argparse.Namespace) -> int:
     return _run(options, fault)
 
 
-def _count(name: str, value: int) -> int:
+def _require_count(name: str, value: int) -> int:
     if not 0 < value < 1 << 32:
         raise CommandFailed(name, f"{value} is out of range", EXIT_USAGE)
     return value
@@ -59,10 +59,10 @@ def _run(options: argparse.Namespace, fault: TaskFault) -> int:
     request = RunChaosRequest(
         service=options.service,
         fault=fault,
-        task_count=_count("--tasks", options.tasks),
+        task_count=_require_count("--tasks", options.tasks),
         recovery_ms_max=option_duration_ms("--recovery", options.recovery, 0),
     )
-    if problem := _check(options.check):
+    if problem := _run_check(options.check):
         raise CommandFailed(operation, f"{problem} before the experiment; nothing was done")
     report = ChaosReport(service=options.service, fault=fault)
     code = EXIT_FOUND_BROKEN
@@ -96,15 +96,15 @@ def _follow(options: argparse.Namespace, operation: str, request: RunChaosReques
                 for task in reply.tasks[len(report.tasks) :]:
                     print(f"Hit:      {task.name} on {task.node}", flush=True)
             report.CopyFrom(reply)
-            due = not report.outcome and report.tasks and time.monotonic() >= check_at_s
-            if due or report.outcome == ChaosReport.OUTCOME_PASSED:
-                if problem := _check(options.check):
+            is_check_due = not report.outcome and report.tasks and time.monotonic() >= check_at_s
+            if is_check_due or report.outcome == ChaosReport.OUTCOME_PASSED:
+                if problem := _run_check(options.check):
                     return problem
                 check_at_s = time.monotonic() + CHECK_INTERVAL_S
     return ""
 
 
-def _check(command: str | None) -> str:
+def _run_check(command: str | None) -> str:
     """Runs the --check command. Returns why it failed, or "" if it passed or none was given."""
     if not command:
         return ""

@@ -53,7 +53,7 @@ def cp(options: argparse.Namespace) -> int:
     operation = f"copy {options.source} to {options.destination}"
     cluster = connect(options)
     source, destination = (
-        CopyLocation(resolve(cluster, operation, place.task), place.path) for place in (source, destination)
+        CopyLocation(resolve(cluster, operation, location.task), location.path) for location in (source, destination)
     )
     try:
         if source.task:
@@ -91,21 +91,21 @@ class _Upload:
             raise
         for name in reply.skipped:
             output.warn(f"{name} was skipped: it is a device")
-        return f"Copied {_amount(reply.files, reply.bytes)} to {destination.task}:{destination.path}"
+        return f"Copied {_format_amount(reply.files, reply.bytes)} to {destination.task}:{destination.path}"
 
     def _pack_path(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
-        follows = self._options.follow_link
-        folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follows).st_mode)  # noqa: PTH116 - Path drops a final slash
+        follow_links = self._options.follow_link
+        is_folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follow_links).st_mode)  # noqa: PTH116 - Path drops a final slash
         absolute = Path(path).absolute()
         name = absolute.name if absolute.name != ".." else absolute.resolve().name
         target.source.name = name or "root"
-        target.source.folder = folder
+        target.source.folder = is_folder
         target.contents = takes_contents(path)
         if not hasattr(os, "O_PATH"):
             return tar_by_path.pack(
-                absolute.resolve() if follows or folder else absolute, target.source.name, system.file_mode
+                absolute.resolve() if follow_links or is_folder else absolute, target.source.name, system.file_mode
             )
-        return Packing().pack(os.open(path, os.O_PATH | (0 if follows else os.O_NOFOLLOW)), target.source.name)
+        return Packing().pack(os.open(path, os.O_PATH | (0 if follow_links else os.O_NOFOLLOW)), target.source.name)
 
     def _standard_input(self) -> Iterator[bytes]:
         if sys.stdin.isatty():
@@ -142,7 +142,7 @@ class _Download:
             raise CommandFailed(self._operation, "standard output is a terminal; - gives a tar archive", EXIT_USAGE)
         replies = self._cluster.stream(self._operation, lambda control: control.CopyFrom(request))
         with contextlib.closing(replies):
-            first = next(replies, hands_pb2.CopyFromReply())
+            first_reply = next(replies, hands_pb2.CopyFromReply())
             if path == STREAM:
                 for reply in replies:
                     output.write_all(sys.stdout.fileno(), reply.data)
@@ -150,13 +150,17 @@ class _Download:
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
             goal = goal_of(
-                path, _destination_state(path), first.source.name, first.source.folder, takes_contents(source.path)
+                path,
+                _destination_state(path),
+                first_reply.source.name,
+                first_reply.source.folder,
+                takes_contents(source.path),
             )
             unpacker = self._make_unpacker(goal)
-            unpacker.unpack(_ReplyReader(replies), first.source.name, goal.name)
+            unpacker.unpack(_ReplyReader(replies), first_reply.source.name, goal.name)
         for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
-        return f"Copied {_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
+        return f"Copied {_format_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
     def _make_unpacker(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
@@ -201,5 +205,5 @@ def _destination_state(path: str) -> DestinationState:
     return DestinationState.FOLDER if stat.S_ISDIR(mode) else DestinationState.FILE
 
 
-def _amount(files: int, size_bytes: int) -> str:
+def _format_amount(files: int, size_bytes: int) -> str:
     return f"{humanize.plural(files, 'file')}, {humanize.size(size_bytes)}"

@@ -24,10 +24,10 @@ from spec.formatting import several_apps_text
 
 ENDED_S_MAX = 10.0  # exit this long after SIGTERM or SIGHUP, even if the remote process keeps running
 INTERRUPTS_TO_DETACH = 3  # Ctrl-C presses that detach without a terminal, in case the process ignores SIGINT
-_STOP = 0  # not a signal: ends the sending side
-_ENDING = system.signals("SIGTERM", "SIGHUP")
-_FORWARDED = (*_ENDING, *system.signals("SIGINT", "SIGQUIT"))
-_RESIZED = system.signals("SIGWINCH")
+_STOP = 0  # not a real signal: written to the signal pipe to stop the thread that sends input
+_TERMINATING_SIGNALS = system.signals("SIGTERM", "SIGHUP")
+_FORWARDED_SIGNALS = (*_TERMINATING_SIGNALS, *system.signals("SIGINT", "SIGQUIT"))
+_RESIZE_SIGNALS = system.signals("SIGWINCH")
 RESIZE_POLL_S = 0.25  # for platforms without SIGWINCH
 
 
@@ -56,10 +56,10 @@ def run(options: argparse.Namespace) -> int:
     return Session(cluster, f"exec in {task.app}/{task.meta.name}", start, at_terminal=options.tty).run()
 
 
-def given_environment(operation: str, given: Sequence[str], tty: bool) -> dict[str, str]:
+def given_environment(operation: str, assignments: Sequence[str], tty: bool) -> dict[str, str]:
     """Parses NAME=VALUE options into an environment, adding TERM if there is a terminal."""
     environment = {"TERM": os.environ.get("TERM", "xterm")} if tty else {}
-    for text in given:
+    for text in assignments:
         name, equals, value = text.partition("=")
         if not name or not equals:
             raise CommandFailed(operation, f"--env {text!r} is not NAME=VALUE", EXIT_USAGE)
@@ -73,29 +73,29 @@ def find_task(cluster: Cluster, target: str, operation: str = "") -> objects_pb2
     app, _, name = resolve(cluster, operation, target).rpartition("/")
     request = control_pb2.ListTasksRequest(app=app)
     reply = cluster.read(operation).ListTasks(request)
-    called = {service.meta.id for service in reply.services if name and service.spec.container_name == name}
-    return choose_task(operation, name, list(reply.tasks), called)
+    service_ids = {service.meta.id for service in reply.services if name and service.spec.container_name == name}
+    return choose_task(operation, name, list(reply.tasks), service_ids)
 
 
 def choose_task(
-    operation: str, name: str, tasks: list[objects_pb2.Task], called: Collection[str] = ()
+    operation: str, name: str, tasks: list[objects_pb2.Task], service_ids: Collection[str] = ()
 ) -> objects_pb2.Task:
     """Returns a running task that matches `name`, preferring ready tasks, then the primary, then the lowest slot.
 
-    `called` holds the IDs of services with this `container_name`, which apply only if nothing else matches. Raises
+    `service_ids` holds the IDs of services with this `container_name`, which apply only if nothing else matches. Raises
     CommandFailed if no running task matches, or if the name occurs in several apps.
     """
     matching = [
         task
         for task in tasks
         if name in (task.meta.name, task.service) or (len(name) >= 4 and task.meta.id.startswith(name))
-    ] or [task for task in tasks if task.service_id in called]
+    ] or [task for task in tasks if task.service_id in service_ids]
     if not matching:
-        short = {candidate for task in tasks for candidate in (task.meta.name, task.service)}
-        full = {f"{task.app}/{task.meta.name}" for task in tasks}  # for "shop-web-1", as Compose names containers
-        near = difflib.get_close_matches(name, sorted(short), n=2, cutoff=0.6)
-        near = near or difflib.get_close_matches(name, sorted(full), n=1, cutoff=0.6)
-        hint = f" (did you mean {' or '.join(near)}?)" if near else ""
+        short_names = {candidate for task in tasks for candidate in (task.meta.name, task.service)}
+        full_names = {f"{task.app}/{task.meta.name}" for task in tasks}  # for "shop-web-1", as Compose names containers
+        suggestions = difflib.get_close_matches(name, sorted(short_names), n=2, cutoff=0.6)
+        suggestions = suggestions or difflib.get_close_matches(name, sorted(full_names), n=1, cutoff=0.6)
+        hint = f" (did you mean {' or '.join(suggestions)}?)" if suggestions else ""
         raise CommandFailed(operation, f"there is no such task or service{hint}; see: fairway ps")
     apps = sorted({task.app for task in matching})
     if len(apps) > 1:
@@ -139,8 +139,8 @@ class Session:
         self._cluster = cluster
         self._operation = operation
         self._start = start
-        self._interrupts = 0
-        self._detached = EXIT_INTERRUPTED
+        self._interrupt_count = 0
+        self._detach_status = EXIT_INTERRUPTED
         self._detach = threading.Event()
         self._sender_ended = threading.Event()
 
@@ -153,16 +153,16 @@ class Session:
         """Runs the session, and returns the process's exit status or the one passed to `leave`."""
         if not self._at_terminal:
             return self._run()
-        self._start.size.CopyFrom(_size())
+        self._start.size.CopyFrom(_terminal_size())
         with terminal.raw_mode(sys.stdin.fileno()):
             return self._run()
 
     def _run(self) -> int:
-        numbers = [
-            *(_FORWARDED if self._pass_signals else ()),
-            *(_RESIZED if self._start.tty and sys.stdin.isatty() else ()),
+        signal_numbers = [
+            *(_FORWARDED_SIGNALS if self._pass_signals else ()),
+            *(_RESIZE_SIGNALS if self._start.tty and sys.stdin.isatty() else ()),
         ]
-        self._signals = terminal.SignalPipe(numbers)
+        self._signals = terminal.SignalPipe(signal_numbers)
         replies = self._cluster.stream(self._operation, lambda control: control.Exec(self._inputs()))
         try:
             with contextlib.closing(replies):
@@ -176,7 +176,7 @@ class Session:
                         output.write_all(2, self._for_terminal(reply.stderr))
         except CommandFailed:
             if self._detach.is_set():
-                return self._detached
+                return self._detach_status
             raise
         finally:
             self._signals.close()
@@ -185,7 +185,7 @@ class Session:
             if self._sender_ended.wait(timeout=1.0):
                 self._signals.release()
         if self._detach.is_set():
-            return self._detached
+            return self._detach_status
         raise CommandFailed(self._operation, "the connection ended before the command did")
 
     def _for_terminal(self, message: bytes) -> bytes:
@@ -200,11 +200,11 @@ class Session:
         try:
             yield host_pb2.ExecInput(start=self._start)
             standard_input = terminal.Input() if self._start.stdin else None
-            polls = self._at_terminal and not _RESIZED
+            polls_size = self._at_terminal and not _RESIZE_SIGNALS
             while True:
                 sources = [self._signals.reader, *([standard_input] if standard_input else ())]
-                readable, _, _ = select.select(sources, [], [], RESIZE_POLL_S if polls else None)
-                if polls and (size := _size()) != self._start.size:
+                readable, _, _ = select.select(sources, [], [], RESIZE_POLL_S if polls_size else None)
+                if polls_size and (size := _terminal_size()) != self._start.size:
                     self._start.size.CopyFrom(size)
                     yield host_pb2.ExecInput(resize=size)
                 if self._signals.reader in readable:
@@ -217,9 +217,9 @@ class Session:
                 if standard_input is not None and standard_input in readable:
                     data = standard_input.read()
                     if data:
-                        passed = self._keys.feed(data)
-                        if passed:
-                            yield host_pb2.ExecInput(stdin=passed)
+                        keystrokes = self._keys.feed(data)
+                        if keystrokes:
+                            yield host_pb2.ExecInput(stdin=keystrokes)
                         if self._keys.complete:
                             self.leave(EXIT_OK)
                             return
@@ -230,31 +230,31 @@ class Session:
             self._sender_ended.set()
 
     def _signal_input(self, number: int) -> Iterator[host_pb2.ExecInput]:
-        if number in _RESIZED:
-            yield host_pb2.ExecInput(resize=_size())
+        if number in _RESIZE_SIGNALS:
+            yield host_pb2.ExecInput(resize=_terminal_size())
             return
         if self._ended_by_signals:
             self.leave(128 + number)
             return
-        if number in _ENDING:  # a container's PID 1 often ignores these
+        if number in _TERMINATING_SIGNALS:  # a container's PID 1 often ignores these
             timer = threading.Timer(ENDED_S_MAX, self.leave, [128 + number])
             timer.daemon = True
             timer.start()
         if number == signal.SIGINT:
-            self._interrupts += 1
-            if self._interrupts >= INTERRUPTS_TO_DETACH:
+            self._interrupt_count += 1
+            if self._interrupt_count >= INTERRUPTS_TO_DETACH:
                 self.leave(EXIT_INTERRUPTED)
                 return
         yield host_pb2.ExecInput(signal=signal.Signals(number).name)
 
     def leave(self, status: int) -> None:
         """Ends the session with this exit status. May be called from any thread."""
-        self._detached = status
+        self._detach_status = status
         self._detach.set()
         self._cluster.close()  # cancels the call, which unblocks the thread that reads the output
 
 
-def _size() -> host_pb2.TerminalSize:
+def _terminal_size() -> host_pb2.TerminalSize:
     stream = sys.stdout if sys.platform == "win32" else sys.stdin  # the console's input has no size
     columns, rows = terminal.window_size(stream.fileno())
     return host_pb2.TerminalSize(columns=columns, rows=rows)

@@ -26,8 +26,8 @@ PIPE_COLUMNS = 110
 SPARKLINE_COLUMNS_MIN = 8
 SPARKLINE_COLUMNS_MAX = 60
 _NUMBERS_COLUMNS = 21  # width of a metric's mean and maximum, including padding
-_SHOWN = ["cpu", "memory"]  # default table columns for the kinds that have these and further metrics
-_WRITTEN: dict[str, Callable[[float], str]] = {
+_DEFAULT_METRICS = ["cpu", "memory"]  # default table columns for the kinds that have these and further metrics
+_FORMATTERS: dict[str, Callable[[float], str]] = {
     "cores": lambda value: f"{100 * value:.1f}%",
     "bytes": lambda value: humanize.size(round(value)),
     "bytes/s": lambda value: f"{humanize.size(round(value))}/s",
@@ -38,12 +38,12 @@ _WRITTEN: dict[str, Callable[[float], str]] = {
 
 
 def stats(options: argparse.Namespace) -> int:
-    by = _grouping(options)
+    grouping = _grouping(options)
     as_json = options.output == "json"
-    kind = history.HistoryKind.Value(f"HISTORY_KIND_{by.upper()}")
+    kind = history.HistoryKind.Value(f"HISTORY_KIND_{grouping.upper()}")
     metrics = [name for argument in options.metric or () for name in argument.split(",")]
-    usual = _SHOWN if "cpu" in UNITS[kind] and not as_json else list(UNITS[kind])
-    metrics = list(dict.fromkeys(metrics or usual))
+    default_metrics = _DEFAULT_METRICS if "cpu" in UNITS[kind] and not as_json else list(UNITS[kind])
+    metrics = list(dict.fromkeys(metrics or default_metrics))
     now_unix_ms = int(time.time() * 1000)
     request = history.ReadHistoryRequest(
         kind=kind,
@@ -59,21 +59,21 @@ def stats(options: argparse.Namespace) -> int:
         request.last_ms = now_unix_ms - request.since_unix_ms
         request.since_unix_ms = 0
     cluster = connect(options)
-    if by in ("service", "slot"):
+    if grouping in ("service", "slot"):
         request.targets[:] = resolve_all(cluster, "stats", options.targets, apps_first=True)
     reply = cluster.read("stats").ReadHistory(request)
     if as_json:
         output.print_json(_to_json(reply))
     elif reply.lines:
-        print("\n".join([_range(reply), *_table(by, metrics, reply)]))
+        print("\n".join([_format_range(reply), *_table(grouping, metrics, reply)]))
     else:
-        output.warn(f"no {by} has a history in this range; hosts take a sample every 15 seconds")
+        output.warn(f"no {grouping} has a history in this range; hosts take a sample every 15 seconds")
     for host in reply.silent:
         until = host.summary_until_unix_ms
-        instead = f"showing its summary up to {_moment(until)}" if until else "whatever it measured is missing"
-        output.warn(f"{host.node} {host.reason}; {instead}")
+        consequence = f"showing its summary up to {_format_time(until)}" if until else "whatever it measured is missing"
+        output.warn(f"{host.node} {host.reason}; {consequence}")
     if reply.truncated:
-        output.warn(f"some {by}s are not shown; name the ones you want, or fewer metrics")
+        output.warn(f"some {grouping}s are not shown; name the ones you want, or fewer metrics")
     return EXIT_OK
 
 
@@ -86,26 +86,27 @@ def _grouping(options: argparse.Namespace) -> str:
 
 def _to_json(reply: history.ReadHistoryReply) -> dict[str, Any]:
     """Converts the reply to JSON values. NaN becomes null, and floats are rounded to their seven significant digits."""
-    found = output.plain(reply)
-    for series in (series for line in found["lines"] for series in line["series"]):
+    document = output.plain(reply)
+    for series in (series for line in document["lines"] for series in line["series"]):
         for name in ("mean", "max"):
             series[name] = [float(f"{value:.7g}") if math.isfinite(value) else None for value in series[name]]
-    return found
+    return document
 
 
-def _moment(unix_ms: int) -> str:
+def _format_time(unix_ms: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_ms / 1000))
 
 
-def _range(reply: history.ReadHistoryReply) -> str:
-    return f"From {_moment(reply.start_unix_ms)} to {_moment(reply.start_unix_ms + reply.points * reply.step_ms)}"
+def _format_range(reply: history.ReadHistoryReply) -> str:
+    end_unix_ms = reply.start_unix_ms + reply.points * reply.step_ms
+    return f"From {_format_time(reply.start_unix_ms)} to {_format_time(end_unix_ms)}"
 
 
-def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> list[str]:
-    room = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(
-        len(by), *(len(line.name) for line in reply.lines)
+def _table(grouping: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> list[str]:
+    free_columns = (output.terminal_columns(sys.stdout) or PIPE_COLUMNS) - max(
+        len(grouping), *(len(line.name) for line in reply.lines)
     )
-    columns = min(max(room // len(metrics) - _NUMBERS_COLUMNS, SPARKLINE_COLUMNS_MIN), SPARKLINE_COLUMNS_MAX)
+    columns = min(max(free_columns // len(metrics) - _NUMBERS_COLUMNS, SPARKLINE_COLUMNS_MIN), SPARKLINE_COLUMNS_MAX)
     levels = sparklines.levels_for(sys.stdout.encoding, locale.getencoding())  # Python writes UTF-8 in locale C
     rows = []
     for line in reply.lines:
@@ -116,9 +117,9 @@ def _table(by: str, metrics: Sequence[str], reply: history.ReadHistoryReply) -> 
             if (mean := sparklines.mean(series.mean)) is None:
                 row += ["", "-", "-"]
                 continue
-            render = _WRITTEN.get(series.unit, _WRITTEN[""])
+            render = _FORMATTERS.get(series.unit, _FORMATTERS[""])
             peak = max(value for value in series.max if not math.isnan(value))
             row += [sparklines.sparkline(series.mean, columns, levels), render(mean), render(peak)]
         rows.append(row)
     headings = [heading for metric in metrics for heading in (metric.upper().replace("_", " "), "MEAN", "MAX")]
-    return output.table([by.upper(), *headings], rows)
+    return output.table([grouping.upper(), *headings], rows)

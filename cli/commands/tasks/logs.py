@@ -33,16 +33,16 @@ Lines = tuple[host_pb2.LogChunk, list[host_pb2.LogLine]]  # a chunk, and those o
 
 
 def logs(options: argparse.Namespace) -> int:
-    _search(options)
+    _parse_search(options)
     cluster = connect(options)
     if options.run_number and len(options.targets) != 1:
         raise CommandFailed("--run", "name one job or migration", EXIT_USAGE)
-    here = None if options.targets else deployed_app_here(cluster, "logs")
-    options.targets = [here.name] if here else resolve_all(cluster, "logs", options.targets)
+    current_app = None if options.targets else deployed_app_here(cluster, "logs")
+    options.targets = [current_app.name] if current_app else resolve_all(cluster, "logs", options.targets)
     printer = Printer(options)
     request = log_request(options)
-    if here and here.id:  # a service may have the app's name
-        request.target = here.id
+    if current_app and current_app.id:  # a service may have the app's name
+        request.target = current_app.id
     for lines in read_lines(options, cluster, request):
         printer.print_all(lines)
     return EXIT_OK
@@ -54,11 +54,11 @@ def log_request(options: argparse.Namespace) -> control_pb2.LogsRequest:
         target=options.targets[0],
         targets=options.targets[1:],
         follow=options.follow,
-        tail_lines=_tail(options.tail),
+        tail_lines=_parse_tail(options.tail),
         since_unix_ms=since_unix_ms(options.since, now_unix_ms),
         until_unix_ms=since_unix_ms(options.until, now_unix_ms, "--until"),
-        stream=_stream(options),
-        search=_search(options),
+        stream=_selected_stream(options),
+        search=_parse_search(options),
     )
     if 0 < request.until_unix_ms < request.since_unix_ms:
         raise CommandFailed("--until", "this is before --since", EXIT_USAGE)
@@ -69,10 +69,12 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
     if options.run_number:
         request.target, *request.targets[:] = task_ids_of_run(cluster, options.targets[0], options.run_number)
     since = request.since_unix_ms
-    places: dict[str, LogPlace] = {}  # by task
+    positions: dict[str, LogPlace] = {}  # by task ID: how far its log has been read
 
     def invoke(control: ControlStub) -> Iterator[host_pb2.LogChunk]:
-        resume_times = [resume_at for place in places.values() if (resume_at := place.begin_again()) is not None]
+        resume_times = [
+            resume_at for position in positions.values() if (resume_at := position.begin_again()) is not None
+        ]
         if resume_times:
             request.since_unix_ms = max(since, min(resume_times))
             request.tail_lines = -1
@@ -84,19 +86,19 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
         if request.search.pattern and not chunk.searched:
             raise CommandFailed(operation, "the voter runs an older build, which cannot search logs; upgrade it")
         incomplete |= chunk.incomplete
-        place = places.setdefault(chunk.task_id, LogPlace(of_tail=request.tail_lines > 0))
-        takes_all = request.search.newest_first
-        yield chunk, [line for line in chunk.lines if line.unix_ns == 0 or takes_all or place.is_new(line)]
+        position = positions.setdefault(chunk.task_id, LogPlace(of_tail=request.tail_lines > 0))
+        keeps_all_lines = request.search.newest_first
+        yield chunk, [line for line in chunk.lines if line.unix_ns == 0 or keeps_all_lines or position.is_new(line)]
     if incomplete and request.search.pattern:
         raise CommandFailed(operation, "some logs were not searched, so hits may be missing")
 
 
-def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
+def _parse_search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
     context = options.context_lines
     if not (context.isascii() and context.isdigit()) or int(context) > log_search.CONTEXT_LINES_MAX:
         raise CommandFailed("-C", f"{context!r} is not a number up to {log_search.CONTEXT_LINES_MAX}", EXIT_USAGE)
-    pattern, *others = options.grep or [""]
-    if others or (options.grep and not pattern):
+    pattern, *extra_patterns = options.grep or [""]
+    if extra_patterns or (options.grep and not pattern):
         raise CommandFailed("--grep", "give one pattern that is not empty; write A|B for either of two", EXIT_USAGE)
     if not pattern:
         if options.ignore_case or options.invert_match or options.fixed_strings or int(context) or options.oldest_first:
@@ -123,13 +125,13 @@ def _search(options: argparse.Namespace) -> host_pb2.LogSearch | None:
     )
 
 
-def _stream(options: argparse.Namespace) -> host_pb2.LogStream.ValueType:
+def _selected_stream(options: argparse.Namespace) -> host_pb2.LogStream.ValueType:
     if options.stdout == options.stderr:
         return host_pb2.LOG_STREAM_BOTH
     return host_pb2.LOG_STREAM_STDOUT if options.stdout else host_pb2.LOG_STREAM_STDERR
 
 
-def _tail(text: str) -> int:
+def _parse_tail(text: str) -> int:
     if text == "all":
         return -1
     if not (text.isascii() and text.isdigit()) or int(text) > 1_000_000_000:
@@ -138,6 +140,8 @@ def _tail(text: str) -> int:
 
 
 class Printer:
+    """Filters, formats and prints log lines."""
+
     def __init__(self, options: argparse.Namespace, region: str = "") -> None:
         self._region = region
         self._options = options
@@ -146,12 +150,13 @@ class Printer:
         self._filters = [log_fields.parse_filter(text) for text in options.where]
         self._in_group = False
         self._terminals = {stream: stream.isatty() for stream in (sys.stdout, sys.stderr)}
-        self._first_tasks: dict[tuple[str, str], tuple[str, bool]] = {}  # by app and name: id, and whether it ended
+        # Maps (app, task name) to the ID of the first task printed under that name, and whether it had ended.
+        self._first_tasks: dict[tuple[str, str], tuple[str, bool]] = {}
         self._warned_of_ended = False
 
     def print_all(self, lines: Lines) -> None:
-        chunk, new = lines
-        for line in new:
+        chunk, new_lines = lines
+        for line in new_lines:
             self.print(chunk, line)
         sys.stdout.flush()
 
@@ -214,7 +219,7 @@ def _highlighted(line: host_pb2.LogLine) -> bytes:
     return b"".join(b"\x1b[7m%s\x1b[27m" % part if index % 2 else part for index, part in enumerate(parts))
 
 
-def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, found: dict[str, object] | None) -> dict[str, object]:
+def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, fields: dict[str, object] | None) -> dict[str, object]:
     record: dict[str, object] = {
         "task_id": chunk.task_id,
         "task": chunk.task_name,
@@ -227,7 +232,7 @@ def _record(chunk: host_pb2.LogChunk, line: host_pb2.LogLine, found: dict[str, o
     }
     if line.context:
         record["context"] = True
-    return record if found is None else {**record, "fields": found}
+    return record if fields is None else {**record, "fields": fields}
 
 
 def _is_one_task(targets: list[str], chunk: host_pb2.LogChunk) -> bool:

@@ -38,9 +38,8 @@ class Forwarded:
     def read(cls, text: str) -> Forwarded:
         local, colon, remote = text.partition(":")
         numbers = (local or "0", remote) if colon else (local, local)
-        if not all(number.isascii() and number.isdigit() and int(number) < 1 << 16 for number in numbers) or not int(
-            numbers[1]
-        ):
+        are_ports = all(number.isascii() and number.isdigit() and int(number) < 1 << 16 for number in numbers)
+        if not are_ports or not int(numbers[1]):
             raise CommandFailed("port-forward", f"{text!r} is not LOCAL:REMOTE, two TCP ports", EXIT_USAGE)
         return cls(int(numbers[0]), int(numbers[1]))
 
@@ -57,8 +56,8 @@ def port_forward(options: argparse.Namespace) -> int:
             listener = stack.enter_context(_listen(options.address, port))
             selector.register(listener, selectors.EVENT_READ, port)
             host, number = listener.getsockname()[:2]
-            shown = host_port_text(host, number)
-            print(f"Forwarding {shown} -> {options.target} port {port.remote}", flush=True)
+            local_address = host_port_text(host, number)
+            print(f"Forwarding {local_address} -> {options.target} port {port.remote}", flush=True)
         connections = stack.enter_context(contextlib.closing(_Connections(cluster, options.target)))
         while connections.refusal is None:
             for key, _ in selector.select(_POLL_SECONDS):
@@ -93,21 +92,21 @@ class _Connections:
     def __init__(self, cluster: Cluster, target: str) -> None:
         self._cluster = cluster
         self._target = target
-        self._room = threading.BoundedSemaphore(CONNECTIONS_MAX)
+        self._slots = threading.BoundedSemaphore(CONNECTIONS_MAX)
         self._lock = threading.Lock()
-        self._open: set[socket.socket] = set()
+        self._clients: set[socket.socket] = set()
         self.refusal: CommandFailed | None = None  # set when all later connections would be refused too
 
     def take(self, client: socket.socket, port: Forwarded) -> None:
-        self._room.acquire()
+        self._slots.acquire()
         with self._lock:
-            self._open.add(client)
+            self._clients.add(client)
         threading.Thread(target=self._serve, args=(client, port), daemon=True).start()
 
     def close(self) -> None:
         with self._lock:
-            for client in self._open:
-                _end(client)
+            for client in self._clients:
+                _shut_down(client)
 
     def _serve(self, client: socket.socket, port: Forwarded) -> None:
         operation = f"forward to {self._target} port {port.remote}"
@@ -130,11 +129,11 @@ class _Connections:
         except OSError:
             pass  # the client has hung up
         finally:
-            _end(client)  # wakes the thread that reads from the socket
+            _shut_down(client)  # wakes the thread that reads from the socket
             with self._lock:
-                self._open.discard(client)
+                self._clients.discard(client)
                 client.close()
-            self._room.release()
+            self._slots.release()
 
 
 def _inputs(client: socket.socket, start: hands_pb2.ForwardStart) -> Iterator[hands_pb2.ForwardInput]:
@@ -148,6 +147,6 @@ def _inputs(client: socket.socket, start: hands_pb2.ForwardStart) -> Iterator[ha
     yield hands_pb2.ForwardInput(end=True)
 
 
-def _end(client: socket.socket) -> None:
+def _shut_down(client: socket.socket) -> None:
     with contextlib.suppress(OSError):
         client.shutdown(socket.SHUT_RDWR)

@@ -14,7 +14,7 @@ from cli.printing import output
 
 ANCESTORS_MAX = 8
 SCRIPT_BYTES_MAX = 1 << 20
-_OWN_DESCRIPTOR_MIN = 10  # shells keep their script and saved redirections at this descriptor and above
+_SHELL_DESCRIPTOR_MIN = 10  # shells keep their script and saved redirections at this descriptor and above
 _LOOP = re.compile(rb"\|\s*while\s.{0,80}\bread\b")
 
 
@@ -25,7 +25,8 @@ def is_given(with_no_tty: bool) -> bool:
     ambiguous cases. Warns when it withholds input that the command may need.
     """
     with suppress(OSError, ValueError, AttributeError):  # there is no standard input
-        info = os.fstat(descriptor := sys.stdin.fileno())
+        descriptor = sys.stdin.fileno()
+        info = os.fstat(descriptor)
         is_file = stat.S_ISREG(info.st_mode)
         if not ((is_file and info.st_size) or stat.S_ISFIFO(info.st_mode)):
             return False
@@ -52,7 +53,7 @@ def _feeds_loop(pipe: os.stat_result) -> bool:
             if not os.path.samestat(pipe, (process / "fd/0").stat()):
                 break
             if _has_read_lines(process):
-                is_redirected = any(path.is_fifo() for path in _own_inputs(process))
+                is_redirected = any(path.is_fifo() for path in _shell_inputs(process))
                 return not is_redirected and (_has_loop(process) or _has_loop(_parent(process)))
             process = _parent(process)
     return False
@@ -69,16 +70,17 @@ def _has_loop(shell: Path) -> bool:
 
     The I/O counters are not enough: a short substitution such as $(id -u) looks the same as `read`.
     """
-    for path in filter(Path.is_file, [shell / "cmdline", *_own_inputs(shell)]):
+    for path in filter(Path.is_file, [shell / "cmdline", *_shell_inputs(shell)]):
         with path.open("rb") as script:
             if _LOOP.search(script.read(SCRIPT_BYTES_MAX)):
                 return True
     return False
 
 
-def _own_inputs(shell: Path) -> list[Path]:
-    own = (path for path in (shell / "fd").iterdir() if int(path.name) >= _OWN_DESCRIPTOR_MIN)
-    return [path for path in own if path.lstat().st_mode & stat.S_IRUSR]
+def _shell_inputs(shell: Path) -> list[Path]:
+    """Returns the readable descriptors that the shell keeps for itself, as paths under /proc."""
+    descriptors = (path for path in (shell / "fd").iterdir() if int(path.name) >= _SHELL_DESCRIPTOR_MIN)
+    return [path for path in descriptors if path.lstat().st_mode & stat.S_IRUSR]
 
 
 def _parent(process: Path) -> Path:
@@ -93,5 +95,6 @@ def _may_be_inherited(info: os.stat_result) -> bool:
 
 
 def _has_data(descriptor: int) -> bool:
-    (poll := select.poll()).register(descriptor, select.POLLIN)
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
     return any(events & select.POLLIN for _, events in poll.poll(0))

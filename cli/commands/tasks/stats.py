@@ -29,7 +29,12 @@ HEADINGS = (
     "DISK OUT",
     "PIDS",
 )
-_OF_KUBECTL = {"pods": "fairway stats", "pod": "fairway stats", "nodes": "fairway host ls", "node": "fairway host ls"}
+_KUBECTL_HINTS = {
+    "pods": "fairway stats",
+    "pod": "fairway stats",
+    "nodes": "fairway host ls",
+    "node": "fairway host ls",
+}
 Usages = Mapping[str, hands_pb2.TaskUsage]
 
 
@@ -42,35 +47,39 @@ def stats(options: argparse.Namespace) -> int:
         return routes.stats(options)
     cluster = connect(options)
     request = control_pb2.ReadUsageRequest(targets=resolve_all(cluster, "stats", options.targets, apps_first=True))
-    before = _read(cluster, request)
+    previous_sample = _read(cluster, request)
     screen = _Screen()
     while True:
         time.sleep(INTERVAL_SECONDS)
-        now = _read(cluster, request)
-        earlier = {usage.task_id: usage for usage in before.tasks}
+        sample = _read(cluster, request)
+        previous_usages = {usage.task_id: usage for usage in previous_sample.tasks}
         if options.output == "json":
-            found = [{**output.plain(usage), "cpu_percent": cpu_percent(earlier, usage)} for usage in now.tasks]
-            print(json.dumps(found, indent=2) if options.no_stream else json.dumps(found), flush=True)
+            items = [
+                {**output.plain(usage), "cpu_percent": cpu_percent(previous_usages, usage)} for usage in sample.tasks
+            ]
+            print(json.dumps(items, indent=2) if options.no_stream else json.dumps(items), flush=True)
         else:
-            screen.show(output.table(HEADINGS, rows(earlier, now.tasks), output.terminal_columns(sys.stdout)))
-        for silent in now.silent:
-            output.warn(silent)
+            screen.show(
+                output.table(HEADINGS, rows(previous_usages, sample.tasks), output.terminal_columns(sys.stdout))
+            )
+        for warning in sample.silent:
+            output.warn(warning)
         if options.no_stream:
             return EXIT_OK
-        before = now
+        previous_sample = sample
 
 
 def _read(cluster: Cluster, request: control_pb2.ReadUsageRequest) -> control_pb2.ReadUsageReply:
     return cluster.read("stats").ReadUsage(request)
 
 
-def rows(before: Usages, now: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[str]]:
-    """Returns one table row per task, in the order of `now`."""
-    found: list[Sequence[str]] = []
-    for usage in now:
-        percent = cpu_percent(before, usage)
+def rows(previous_usages: Usages, usages: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[str]]:
+    """Returns one table row per task, in the order of `usages`."""
+    table_rows: list[Sequence[str]] = []
+    for usage in usages:
+        percent = cpu_percent(previous_usages, usage)
         limit = usage.memory_limit_bytes
-        found.append(
+        table_rows.append(
             (
                 usage.name,
                 usage.node,
@@ -85,15 +94,15 @@ def rows(before: Usages, now: Sequence[hands_pb2.TaskUsage]) -> list[Sequence[st
                 str(usage.processes),
             )
         )
-    return found
+    return table_rows
 
 
-def cpu_percent(before: Usages, usage: hands_pb2.TaskUsage) -> float | None:
+def cpu_percent(previous_usages: Usages, usage: hands_pb2.TaskUsage) -> float | None:
     """Returns the CPU usage since the previous sample, where 100 is one core, or None without an earlier sample."""
-    earlier = before.get(usage.task_id)
-    if earlier is None or usage.sampled_ns <= earlier.sampled_ns:
+    previous = previous_usages.get(usage.task_id)
+    if previous is None or usage.sampled_ns <= previous.sampled_ns:
         return None
-    return 100 * max(usage.cpu_ns - earlier.cpu_ns, 0) / (usage.sampled_ns - earlier.sampled_ns)
+    return 100 * max(usage.cpu_ns - previous.cpu_ns, 0) / (usage.sampled_ns - previous.sampled_ns)
 
 
 class _Screen:
@@ -101,17 +110,17 @@ class _Screen:
 
     def __init__(self) -> None:
         self._redraws = sys.stdout.isatty()
-        self._shown = 0
+        self._printed_line_count = 0
 
     def show(self, lines: Sequence[str]) -> None:
         if self._redraws:
             lines = lines[: max(output.terminal_lines(sys.stdout) - 1, 1)]
-            sys.stdout.write(f"\x1b[{self._shown}A\r\x1b[J" if self._shown else "")
-        elif self._shown:
+            sys.stdout.write(f"\x1b[{self._printed_line_count}A\r\x1b[J" if self._printed_line_count else "")
+        elif self._printed_line_count:
             sys.stdout.write("\n")
         sys.stdout.write("".join(f"{line}\n" for line in lines))
         sys.stdout.flush()
-        self._shown = len(lines)
+        self._printed_line_count = len(lines)
 
 
 def top(options: argparse.Namespace) -> int:
@@ -123,7 +132,7 @@ def top(options: argparse.Namespace) -> int:
     try:
         reply = cluster.read(operation).ListProcesses(request)
     except CommandFailed as failure:
-        if failure.exit_code == EXIT_FAILED and (hint := _OF_KUBECTL.get(options.target)):
+        if failure.exit_code == EXIT_FAILED and (hint := _KUBECTL_HINTS.get(options.target)):
             raise CommandFailed("", f"{failure}; type: {hint}") from failure
         raise
     if options.output == "json":

@@ -22,7 +22,7 @@ from spec.table import Field
 from spec.tenants import QUOTA, SETTINGS, TENANT, message_and_field
 
 _FIELDS = {field.key: field for field in SETTINGS.fields}
-_LISTED = [field for field in QUOTA.fields if field.key in ("tasks", "cpu", "memory", "disk")]
+_LISTED_QUOTA_FIELDS = [field for field in QUOTA.fields if field.key in ("tasks", "cpu", "memory", "disk")]
 
 
 def create(options: argparse.Namespace) -> int:
@@ -31,8 +31,8 @@ def create(options: argparse.Namespace) -> int:
     reply = _connect(options, operation, request).ask(operation, repeatable=True).CreateTenant(request)
     name = options.name
     if reply.adoption:
-        done = f"Tenant {name} exists and {'would be' if options.dry_run else 'is now'} isolated:"
-        text = "\n".join([done, *(f"  - {line}" for line in reply.adoption)])
+        heading = f"Tenant {name} exists and {'would be' if options.dry_run else 'is now'} isolated:"
+        text = "\n".join([heading, *(f"  - {line}" for line in reply.adoption)])
     elif options.dry_run:
         text = f"Tenant {name} would be created."
     else:
@@ -64,11 +64,11 @@ def _request(options: argparse.Namespace, operation: str) -> api.SetTenantReques
     for key, field in _FIELDS.items():
         value = getattr(options, key.replace("-", "_"))
         if not value or isinstance(field.kind, TextList):
-            _read(field, value, request.set, operation)
+            _parse_field(field, value, request.set, operation)
             continue
         request.clear.append(field.target)  # clear it first, since protobuf does not send a value of 0
         if value != "none" or key == "description":
-            _read(field, value, request.set, operation)
+            _parse_field(field, value, request.set, operation)
     return request
 
 
@@ -80,12 +80,12 @@ def _add_removal(request: api.SetTenantRequest, text: str, operation: str) -> No
     if "=" not in text:
         request.clear.append(field.target)
     elif isinstance(field.kind, TextList) and value:
-        _read(field, [value], request.remove, operation)
+        _parse_field(field, [value], request.remove, operation)
     else:
         raise CommandFailed(operation, f"to reset --{key}, write: --remove {key}", EXIT_USAGE)
 
 
-def _read(field: Field, value: object, tenant: Tenant, operation: str) -> None:
+def _parse_field(field: Field, value: object, tenant: Tenant, operation: str) -> None:
     if not value:
         return
     findings = Diagnostics()
@@ -106,12 +106,12 @@ def ls(options: argparse.Namespace) -> int:
         options,
         _list(options, "list tenants", ""),
         lambda view: view.tenant.meta.name,
-        ["TENANT", "ISOLATED", "APPS", *(field.key.upper() for field in _LISTED), "DESCRIPTION"],
+        ["TENANT", "ISOLATED", "APPS", *(field.key.upper() for field in _LISTED_QUOTA_FIELDS), "DESCRIPTION"],
         lambda view: [
             view.tenant.meta.name,
             "yes" if view.tenant.isolated else "no",
             str(view.app_count),
-            *(usage_cell(view.tenant.quota, view.used, field) for field in _LISTED),
+            *(usage_cell(view.tenant.quota, view.used, field) for field in _LISTED_QUOTA_FIELDS),
             view.tenant.description,
         ],
     )
@@ -121,11 +121,11 @@ def show(options: argparse.Namespace) -> int:
     name = options.name or chosen_tenant(options)
     operation = f"show tenant {name}".rstrip()
     views = _list(options, operation, name)
-    own = views if len(views) == 1 else [view for view in views if view.tenant.meta.name == DEFAULT_TENANT]
-    if not own:
+    matches = views if len(views) == 1 else [view for view in views if view.tenant.meta.name == DEFAULT_TENANT]
+    if not matches:
         names = ", ".join(view.tenant.meta.name for view in views) or "you have none"
         raise CommandFailed(operation, f"name one of your tenants ({names})", EXIT_USAGE)
-    (view,) = own
+    (view,) = matches
     if options.output == "json":
         output.print_json(output.plain(view))
         return EXIT_OK
@@ -144,15 +144,17 @@ def _rows(view: api.TenantView) -> Iterator[tuple[str, str]]:
     yield "runs on", ", ".join(view.hosts) or "no host"
     for field in TENANT.fields:
         if value := getattr(tenant, field.target):
-            plain = value if isinstance(value, str) else field.kind.format_value(value)
-            yield field.key, ", ".join(value) if isinstance(field.kind, TextList) else plain
+            text = value if isinstance(value, str) else field.kind.format_value(value)
+            yield field.key, ", ".join(value) if isinstance(field.kind, TextList) else text
 
 
 def remove(options: argparse.Namespace) -> int:
     request = api.RemoveTenantRequest(name=options.name, plan_only=options.dry_run)
     reply = connect(options, all_tenants=True).ask(f"remove tenant {options.name}").RemoveTenant(request)
-    done = f"{'Would remove' if options.dry_run else 'Removed'} tenant {options.name}"
-    return output.print_result(options, reply, f"{done} ({'; '.join(reply.removed)})." if reply.removed else f"{done}.")
+    message = f"{'Would remove' if options.dry_run else 'Removed'} tenant {options.name}"
+    return output.print_result(
+        options, reply, f"{message} ({'; '.join(reply.removed)})." if reply.removed else f"{message}."
+    )
 
 
 def _list(options: argparse.Namespace, operation: str, name: str) -> list[api.TenantView]:

@@ -15,11 +15,9 @@ from spec.formatting import names_text
 from spec.table import Field
 from spec.tenants import QUOTA, needs_isolation_level
 
-_SHOWN: dict[str, Callable[[int], str]] = {
-    "millis": humanize.cores,
-    "bytes": humanize.size,
-}  # by unit; others are counts
-_OF_ALL_BUILDS = ("tasks", "cpu", "memory", "ports", "volumes")
+# Keyed by the unit at the end of a field's name. Other fields are plain counts.
+_FORMATTERS: dict[str, Callable[[int], str]] = {"millis": humanize.cores, "bytes": humanize.size}
+_BASIC_LIMITS = ("tasks", "cpu", "memory", "ports", "volumes")  # the limits that every Fairway version supports
 
 
 def change(options: argparse.Namespace) -> int:
@@ -38,10 +36,10 @@ def change(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     operation = f"set the quota of {options.name}"
     require_known_limits(cluster, operation, request.quota)
-    if any(_has(request.quota, field) for field in QUOTA.fields if field.key not in _OF_ALL_BUILDS):
+    if any(_is_set(request.quota, field) for field in QUOTA.fields if field.key not in _BASIC_LIMITS):
         require_level(cluster, operation, ACCESS_LEVEL, "these limits")  # an older leader would store and ignore them
     reply = cluster.ask(operation, repeatable=True).SetQuota(request)
-    return _print_one(options, reply.quota)
+    return _print_quota(options, reply.quota)
 
 
 def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Quota) -> None:
@@ -50,30 +48,34 @@ def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Qu
         require_level(cluster, operation, ISOLATION_LEVEL, "limits on stored or written bytes")
     if quota.HasField("backup_bytes"):  # an older leader would not refuse it
         nodes = cluster.read(operation).ListNodes(control_pb2.ListNodesRequest()).nodes
-        known = objects_pb2.BUILD_FEATURE_BACKUP_QUOTA
-        if old := sorted(view.node.meta.name for view in nodes if known not in view.node.description.build_features):
+        feature = objects_pb2.BUILD_FEATURE_BACKUP_QUOTA
+        if old_hosts := sorted(
+            view.node.meta.name for view in nodes if feature not in view.node.description.build_features
+        ):
             raise CommandFailed(
-                operation, f"fairway on {names_text(old, 'hosts')} is too old for --backups; upgrade it first"
+                operation, f"fairway on {names_text(old_hosts, 'hosts')} is too old for --backups; upgrade it first"
             )
 
 
 def ls(options: argparse.Namespace) -> int:
     views = list(_list(options, "list quotas", "").quotas)
-    listed = [
-        field for field in QUOTA.fields if field.key in _OF_ALL_BUILDS or any(_has(view.quota, field) for view in views)
+    columns = [
+        field
+        for field in QUOTA.fields
+        if field.key in _BASIC_LIMITS or any(_is_set(view.quota, field) for view in views)
     ]
     return output.print_list(
         options,
         views,
         lambda view: view.tenant,
-        ["TENANT", *(field.key.upper() for field in listed)],
-        lambda view: [view.tenant, *(usage_cell(view.quota, view.used, field) for field in listed)],
+        ["TENANT", *(field.key.upper() for field in columns)],
+        lambda view: [view.tenant, *(usage_cell(view.quota, view.used, field) for field in columns)],
     )
 
 
 def show(options: argparse.Namespace) -> int:
     (view,) = _list(options, f"show the quota of {options.name}", options.name).quotas
-    return _print_one(options, view)
+    return _print_quota(options, view)
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -87,7 +89,7 @@ def _list(options: argparse.Namespace, operation: str, tenant: str) -> control_p
     return connect(options, all_tenants=True).read(operation).ListQuotas(request)
 
 
-def _print_one(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:
+def _print_quota(options: argparse.Namespace, view: control_pb2.QuotaView) -> int:
     if options.output == "json":
         output.print_json(output.plain(view))
         return EXIT_OK
@@ -104,29 +106,33 @@ def print_usage(quota: objects_pb2.Quota, used: objects_pb2.Quota) -> None:
     rows = [
         [
             field.key.upper(),
-            _text(used, field),
-            _text(quota, field),
+            _format_field(used, field),
+            _format_field(quota, field),
             "more than allowed" * _exceeds_quota(quota, used, field),
         ]
         for field in QUOTA.fields
-        if _has(used, field) or _has(quota, field)
+        if _is_set(used, field) or _is_set(quota, field)
     ]
     output.print_table(["", "USED", "ALLOWED", ""], rows)
 
 
 def usage_cell(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> str:
     """Formats usage and limit as "3/10", or as "3" if there is no limit."""
-    return f"{_text(used, field)}/{_text(quota, field)}" if _has(quota, field) else _text(used, field)
+    return (
+        f"{_format_field(used, field)}/{_format_field(quota, field)}"
+        if _is_set(quota, field)
+        else _format_field(used, field)
+    )
 
 
-def _text(quota: objects_pb2.Quota, field: Field) -> str:
-    shown = _SHOWN.get(field.target.rpartition("_")[2], str)
-    return shown(getattr(quota, field.target)) if _has(quota, field) else "-"
+def _format_field(quota: objects_pb2.Quota, field: Field) -> str:
+    formatter = _FORMATTERS.get(field.target.rpartition("_")[2], str)
+    return formatter(getattr(quota, field.target)) if _is_set(quota, field) else "-"
 
 
 def _exceeds_quota(quota: objects_pb2.Quota, used: objects_pb2.Quota, field: Field) -> bool:
-    return _has(quota, field) and getattr(used, field.target) > getattr(quota, field.target)
+    return _is_set(quota, field) and getattr(used, field.target) > getattr(quota, field.target)
 
 
-def _has(quota: objects_pb2.Quota, field: Field) -> bool:
+def _is_set(quota: objects_pb2.Quota, field: Field) -> bool:
     return any(descriptor.name == field.target for descriptor, _ in quota.ListFields())

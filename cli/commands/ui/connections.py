@@ -63,18 +63,18 @@ def with_token(voters: Sequence[VoterAddress], text: str) -> ClusterConnection:
         raise unauthenticated(str(error)) from None
     del ticket.addresses[:]
     ticket.addresses.extend(voters)
-    return ClusterConnection(Cluster(session_target(_SentToken({"token": tickets.encode(tickets.TOKEN, ticket)}))))
+    return ClusterConnection(Cluster(session_target(_BrowserToken({"token": tickets.encode(tickets.TOKEN, ticket)}))))
 
 
-class _SentToken(TokenSession):
+class _BrowserToken(TokenSession):
     variable = "token"
 
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
         """Returns the addresses and credentials. Errors omit the voters' addresses, since anyone can send a token."""
         try:
             return super().current(outdated=outdated)
-        except ExchangeRefused as refused:
-            raise CommandFailed("", refused.reply.error) from None
+        except ExchangeRefused as error:
+            raise CommandFailed("", error.reply.error) from None
         except CommandFailed as failure:
             unreachable = failure.exit_code == EXIT_UNREACHABLE
             problem = "no voter can check the token now" if unreachable else "the token is not of this cluster"

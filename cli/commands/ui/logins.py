@@ -23,7 +23,10 @@ class BrowserLogin:
     """Implements web.team.Login, and supplies the session's certificates once the user has logged in."""
 
     def __init__(self, link: Callable[[], Ticket]) -> None:
-        """Starts the login. `link` returns the provider's link with the current voters and CA. Raises Failure."""
+        """Starts the login. `link` returns the provider's link with the current voters and CA.
+
+        Raises Failure if the login cannot be started.
+        """
         self._link = link
         self._key = keys.new_private_key()
         with as_failures():
@@ -40,14 +43,14 @@ class BrowserLogin:
     def poll(self) -> ClusterConnection | None:
         with as_failures():
             try:
-                self._take(self._poll)
+                self._run_step(self._poll)
             except CommandFailed as failure:
                 if failure.exit_code != EXIT_UNREACHABLE:
                     raise
         return ClusterConnection(Cluster(session_target(self))) if self._answer is not None else None
 
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
-        """Returns the addresses and credentials. Raises CommandFailed.
+        """Returns the addresses and credentials. Raises CommandFailed if a required refresh fails.
 
         As with a context, the certificate is refreshed once half of its lifetime has passed.
         """
@@ -58,7 +61,7 @@ class BrowserLogin:
                 try:
                     if self._session is None:
                         raise CommandFailed("", "the login has expired, and its provider gave no refresh token")
-                    self._take(OidcStep(refresh=self._session))
+                    self._run_step(OidcStep(refresh=self._session))
                 except CommandFailed:
                     if outdated or used_share >= 1:
                         raise
@@ -69,12 +72,13 @@ class BrowserLogin:
             if self._session is not None:
                 take_step("", self._link(), OidcStep(logout=self._session), self._key, patient=False)
 
-    def _take(self, step: OidcStep) -> None:
+    def _run_step(self, step: OidcStep) -> None:
         result = take_step("", self._link(), step, self._key)
         if result.reply.HasField("session"):
             self._session = result.reply.session
         if result.reply.outcome == OidcReply.OUTCOME_SLOW_DOWN:
             self.interval_s += device_flow.SLOW_DOWN_SECONDS
         elif result.reply.outcome != OidcReply.OUTCOME_PENDING:
-            self._answer, self._answered_s = result.require_done("").answer, time.time_ns() / 1e9
+            self._answer = result.require_done("").answer
+            self._answered_s = time.time_ns() / 1e9
             self.addresses = self._answer.addresses

@@ -41,11 +41,11 @@ def serve(options: argparse.Namespace) -> int:
             VoterAddress(host=host, api_port=port, join_port=context.join_port)
             for host, port in map(host_port, addresses)
         ]
-        unused = [cluster]  # the first session reuses this connection, which avoids a second SSH login
+        spare_connections = [cluster]  # the first session reuses this connection, which avoids a second SSH login
 
         def upstream() -> Upstream:
-            own: Cluster = unused.pop() if unused else cluster.successor(failed=False)
-            return Upstream(ClusterConnection(own), cluster.tenant)
+            connection: Cluster = spare_connections.pop() if spare_connections else cluster.successor(failed=False)
+            return Upstream(ClusterConnection(connection), cluster.tenant)
 
         port = listener.getsockname()[1]
         site = LoopbackSite(port, cluster.target.context, upstream, partial(with_token, voters), cluster.tenant)
@@ -102,6 +102,6 @@ def _print_links(site: LoopbackSite, token: trio.lowlevel.TrioToken) -> None:
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])
     with contextlib.suppress(OSError, trio.RunFinishedError):
-        while typed := os.read(0, 4096):
-            for _ in range(typed.count(b"\n")):
+        while data := os.read(0, 4096):
+            for _ in range(data.count(b"\n")):
                 trio.from_thread.run_sync(lambda: print(site.new_link(), flush=True), trio_token=token)

@@ -24,9 +24,9 @@ def enable(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     operation = "enable the web page"
     require_level(cluster, operation, MONITORING_LEVEL, "web pages behind a route")
-    before = cluster.read(operation).GetCluster(control.GetClusterRequest()).cluster.web_page
-    allowed = [] if options.allow_from == ["all"] else options.allow_from or before.allow_from
-    page = WebPage(host=options.hostname, issuer=options.tls or before.issuer, allow_from=allowed)
+    old_page = cluster.read(operation).GetCluster(control.GetClusterRequest()).cluster.web_page
+    allow_from = [] if options.allow_from == ["all"] else options.allow_from or old_page.allow_from
+    page = WebPage(host=options.hostname, issuer=options.tls or old_page.issuer, allow_from=allow_from)
     cluster.ask(operation, repeatable=True).SetWebPage(SetWebPageRequest(page=page))
     state = _state(cluster, operation)
     if options.output == "json":
@@ -72,14 +72,14 @@ def _state(cluster: Cluster, operation: str) -> dict[str, Any]:
         routes = cluster.read(operation).ListRoutes(ListRoutesRequest()).routes
         problems += [view.problem for view in routes if view.host == page.host and view.problem]
         for node in (view.node for view in cluster.read(operation).ListNodes(control.ListNodesRequest()).nodes):
-            own = [
+            node_problems = [
                 f"{node.meta.name}: {condition.message}"
                 for condition in node.conditions
                 if condition.kind == WEB_PAGE_CONDITION
             ]
             if node.role == objects.NODE_ROLE_VOTER and node.state != objects.NODE_STATE_DOWN:
-                voters += [] if own else [node.meta.name]
-                problems += own
+                voters += [] if node_problems else [node.meta.name]
+                problems += node_problems
     return {
         "enabled": bool(page.host),
         "url": page.host and f"https://{page.host}/",

@@ -23,16 +23,18 @@ LIST_SECONDS_MAX = 600.0
 LEADERLESS_SECONDS_MAX = 120.0
 LINE_EVERY_SECONDS = 30.0  # interval between progress lines without a terminal
 PRUNE_SECONDS_MAX = 86_400.0
-_NAME_ONE = "name a volume with --volume, or a target with --from for the state of the cluster"
+_MISSING_SOURCE_MESSAGE = "name a volume with --volume, or a target with --from for the state of the cluster"
 
 
 def connected(options: argparse.Namespace, operation: str) -> Cluster:
+    """Connects to the cluster, and checks that it supports backups to targets."""
     cluster = connect(options)
     require_level(cluster, operation, SITES_LEVEL, "backups to targets")
     return cluster
 
 
 def at_unix_ms(options: argparse.Namespace) -> int:
+    """Parses the --at option."""
     return since_unix_ms(options.at, time.time_ns() // 1_000_000, "--at")
 
 
@@ -77,16 +79,16 @@ def restore(options: argparse.Namespace) -> int:
         output.warn("a restore in place overwrites the present data; the trash cannot keep them")
     elif options.replace and options.volume:
         warn_unless_kept(cluster, options.other or options.volume, MEMORY, "its present data are replaced")
-    started = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
-    if not started.runs and not started.problems and options.output != "json":
+    reply = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
+    if not reply.runs and not reply.problems and options.output != "json":
         print("No volume waits for a restore. Those of a lost host do once it is removed: fairway host rm --force HOST")
-    return follow(cluster, options, operation, started, timeout_ms)
+    return follow(cluster, options, operation, reply, timeout_ms)
 
 
 def remove(options: argparse.Namespace) -> int:
     operation = "remove backups"
     if not (options.volume or options.target):
-        raise CommandFailed(operation, _NAME_ONE, EXIT_USAGE)
+        raise CommandFailed(operation, _MISSING_SOURCE_MESSAGE, EXIT_USAGE)
     cluster = connect(options)
     request = messages.RemoveBackupsRequest(volume=options.volume, target=options.target, snapshots=options.backups)
     for snapshot in cluster.ask(operation).RemoveBackups(request, timeout=PRUNE_SECONDS_MAX).snapshots:
@@ -97,46 +99,47 @@ def remove(options: argparse.Namespace) -> int:
 def ls(options: argparse.Namespace) -> int:
     volume = options.volume
     if not (volume or options.target):
-        raise CommandFailed("list backups", _NAME_ONE, EXIT_USAGE)
+        raise CommandFailed("list backups", _MISSING_SOURCE_MESSAGE, EXIT_USAGE)
     operation = f"list the backups of volume {volume}" if volume else f"list the backups at {options.target}"
     request = messages.ListBackupsRequest(volume=volume, target=options.target, cluster=options.cluster)
     reply = connected(options, operation).read(operation).ListBackups(request, timeout=LIST_SECONDS_MAX)
     now = time.time_ns() // 1_000_000
 
     def row(backup: messages.BackupSnapshot) -> tuple[str, ...]:
-        marks = {
+        flags = {
             "by hand": backup.manual,
             "incomplete": backup.incomplete,
             "shrunk": backup.shrunk,
             "damaged": backup.damaged,
         }
-        marks |= {"of an earlier volume": backup.earlier_volume, "of older data": backup.behind}
-        kind = ", ".join([KIND_LABELS.get(backup.kind, backup.kind), *filter(marks.get, marks)])
+        flags |= {"of an earlier volume": backup.earlier_volume, "of older data": backup.behind}
+        kind = ", ".join([KIND_LABELS.get(backup.kind, backup.kind), *filter(flags.get, flags)])
         subject = backup.volume or backup.cluster_name
         size = humanize.size(backup.bytes) if backup.files else "-"
-        maker = f"{backup.cluster_name}/{backup.history or ORIGINAL}{' (another history)' * backup.foreign}"
+        origin = f"{backup.cluster_name}/{backup.history or ORIGINAL}{' (another history)' * backup.foreign}"
         return (
             backup.id[:ID_CHARACTERS],
             subject,
-            _time(backup),
+            _format_time(backup),
             humanize.age(backup.unix_ms, now),
             kind,
             backup.target,
             size,
-            maker,
+            origin,
         )
 
     headings = ("BACKUP", "VOLUME" if volume else "CLUSTER", "TIME", "AGE", "KIND", "TARGET", "SIZE", "MADE BY")
     code = output.print_list(options, reply.snapshots, lambda snapshot: snapshot.id[:ID_CHARACTERS], headings, row)
-    if (last := reply.restored).id and options.output != "json" and not options.quiet:
-        age = humanize.age(last.result.finished_unix_ms, now)
+    if (last_restore := reply.restored).id and options.output != "json" and not options.quiet:
+        age = humanize.age(last_restore.result.finished_unix_ms, now)
         print(
-            f"The last {'drill' if last.drill_of else 'restore'} that worked was {age} ago: {describe_restore(last)}."
+            f"The last {'drill' if last_restore.drill_of else 'restore'} that worked was {age} ago: "
+            f"{describe_restore(last_restore)}."
         )
     return code
 
 
-def _time(snapshot: messages.BackupSnapshot) -> str:
+def _format_time(snapshot: messages.BackupSnapshot) -> str:
     """Formats the backup's time in the form that --at accepts."""
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(snapshot.unix_ms / 1000))
 
@@ -145,16 +148,16 @@ def follow(
     cluster: Cluster,
     options: argparse.Namespace,
     operation: str,
-    started: messages.StartedBackups,
+    reply: messages.StartedBackups,
     timeout_ms: int | None = None,
 ) -> int:
     """Waits for the started runs unless --detach is given, prints their results, and returns the exit code."""
-    failed = bool(started.problems)
-    for problem in started.problems:
+    failed = bool(reply.problems)
+    for problem in reply.problems:
         output.warn(problem)
-    continues = "It continues in the cluster."
-    with waiting(cluster, operation, timeout_ms, continues, LEADERLESS_SECONDS_MAX) as wait:
-        for entry in started.runs:
+    interrupt_note = "It continues in the cluster."
+    with waiting(cluster, operation, timeout_ms, interrupt_note, LEADERLESS_SECONDS_MAX) as wait:
+        for entry in reply.runs:
             for warning in entry.warnings:
                 output.warn(warning)
             if entry.run.restore.shrunk:
@@ -174,30 +177,28 @@ def follow(
                 print(f"Started {_describe_run(entry)}." if options.detach else _summary(entry))
                 print_undo(result.trash_id)
     if options.output == "json":
-        output.print_json(output.plain(started))
+        output.print_json(output.plain(reply))
     return EXIT_FAILED if failed else EXIT_OK
 
 
-def _describe_run(started: messages.StartedBackups.Started) -> str:
-    run = started.run
-    return (
-        f"the restore of {started.name}" if run.HasField("restore") else f"the backup of {started.name} to {run.target}"
-    )
+def _describe_run(entry: messages.StartedBackups.Started) -> str:
+    run = entry.run
+    return f"the restore of {entry.name}" if run.HasField("restore") else f"the backup of {entry.name} to {run.target}"
 
 
-def _summary(started: messages.StartedBackups.Started) -> str:
-    run = started.run
-    result = started.run.result
+def _summary(entry: messages.StartedBackups.Started) -> str:
+    run = entry.run
+    result = entry.run.result
     if result.error:
-        return f"Cancelled {_describe_run(started)}."
-    took = humanize.duration(result.finished_unix_ms - run.started_unix_ms)
+        return f"Cancelled {_describe_run(entry)}."
+    duration = humanize.duration(result.finished_unix_ms - run.started_unix_ms)
     if run.HasField("restore"):
         backup = run.restore
-        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_LABELS.get(backup.kind, backup.kind)} of {_time(backup)})"
-        return f"Restored {f'{run.path} in ' * bool(run.path)}{started.name} from backup {source} in {took}."
+        source = f"{backup.id[:ID_CHARACTERS]} ({KIND_LABELS.get(backup.kind, backup.kind)} of {_format_time(backup)})"
+        return f"Restored {f'{run.path} in ' * bool(run.path)}{entry.name} from backup {source} in {duration}."
     backup = result.snapshot
     amount = f"{humanize.size(result.bytes)}, {humanize.size(result.added_bytes)} new"
-    line = f"Backed up {started.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {took}: {amount}."
+    line = f"Backed up {entry.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {duration}: {amount}."
     if backup.files_id:
         line += f"\nIt has a dump of {humanize.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
     if backup.kind == LIVE:
@@ -205,22 +206,22 @@ def _summary(started: messages.StartedBackups.Started) -> str:
     return line
 
 
-def _wait(wait: Wait, operation: str, started: messages.StartedBackups.Started) -> messages.BackupResult:
-    request = messages.WaitBackupRequest(volume=started.subject_id, run_id=started.run.id)
-    hint = f"`fairway volume why {started.name}` shows it, and `volume backup --cancel` stops it"
+def _wait(wait: Wait, operation: str, entry: messages.StartedBackups.Started) -> messages.BackupResult:
+    request = messages.WaitBackupRequest(volume=entry.subject_id, run_id=entry.run.id)
+    hint = f"`fairway volume why {entry.name}` shows it, and `volume backup --cancel` stops it"
     wait.unfinished = f"it continues: {hint}"
     redraws = sys.stderr.isatty()
-    shown_s = time.monotonic()
+    printed_s = time.monotonic()
     try:
         for state in wait.poll(lambda: wait.cluster.read(operation).WaitBackup(request), 0):  # the call itself waits
             if state.HasField("result"):
                 break
             now_s = time.monotonic()
-            line = f"{started.name}: {_progress(state.progress)}"
+            line = f"{entry.name}: {_format_progress(state.progress)}"
             if redraws:
                 print(f"\r\x1b[K{line}", end="", file=sys.stderr, flush=True)
-            elif now_s > shown_s + LINE_EVERY_SECONDS:
-                shown_s = now_s
+            elif now_s > printed_s + LINE_EVERY_SECONDS:
+                printed_s = now_s
                 print(line, file=sys.stderr, flush=True)
     finally:
         if redraws:
@@ -228,7 +229,7 @@ def _wait(wait: Wait, operation: str, started: messages.StartedBackups.Started) 
     return state.result
 
 
-def _progress(progress: messages.BackupProgress) -> str:
+def _format_progress(progress: messages.BackupProgress) -> str:
     amount = f", {humanize.size(progress.bytes)}" if progress.bytes else ""
     if progress.total_bytes:
         amount += f" of {humanize.size(progress.total_bytes)} ({min(progress.bytes / progress.total_bytes, 1):.0%})"

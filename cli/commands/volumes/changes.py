@@ -37,14 +37,14 @@ from spec.volumes.storage import (
 )
 
 POLL_S_MAX = 1.0
-Done = Callable[[Volume], bool]
+Done = Callable[[Volume], bool]  # returns whether a change to the volume has finished
 
 
-def _asked_storage(options: argparse.Namespace, operation: str, driver_options: Sequence[str] = ()) -> Storage:
+def _storage_from_options(options: argparse.Namespace, operation: str, driver_options: Sequence[str] = ()) -> Storage:
     storage = Storage(driver=options.driver)
     findings = Diagnostics()
-    given = {field.key: getattr(options, field.key) for field in STORAGE.fields}
-    STORAGE.read({key: value for key, value in given.items() if value}, storage, KeyPath(findings))
+    values = {field.key: getattr(options, field.key) for field in STORAGE.fields}
+    STORAGE.read({key: value for key, value in values.items() if value}, storage, KeyPath(findings))
     remaining_options = dict(option.partition("=")[::2] for option in driver_options)
     take_driver_options(remaining_options, storage, KeyPath(findings))
     if remaining_options:
@@ -55,7 +55,7 @@ def _asked_storage(options: argparse.Namespace, operation: str, driver_options: 
 
 
 def create(options: argparse.Namespace) -> int:
-    storage = _asked_storage(options, "create a volume", options.opt)
+    storage = _storage_from_options(options, "create a volume", options.opt)
     policy = asked_policy(options, "create a volume")
     if policy.ByteSize() and not policy.target:
         raise CommandFailed("create a volume", "name the target of its backups with --backup-to", EXIT_USAGE)
@@ -64,9 +64,11 @@ def create(options: argparse.Namespace) -> int:
         require_level(cluster, "create a volume", RECOVERY_LEVEL, NEEDS_LEVEL)
     if storage.ByteSize() or options.node:
         require_level(cluster, "create a volume", STORAGE_LEVEL, "drivers and pools")
-    more = StandalonePart(storage=storage if storage.ByteSize() else None, backup=policy if policy.target else None)
-    more.node = options.node
-    standalone.create(options, more)
+    extra_fields = StandalonePart(
+        storage=storage if storage.ByteSize() else None, backup=policy if policy.target else None
+    )
+    extra_fields.node = options.node
+    standalone.create(options, extra_fields)
     if options.node:
         for name in options.names:
             volume_id = next(volume.meta.id for volume in fetch(cluster, "volume", name).volumes if not volume.app)
@@ -76,11 +78,11 @@ def create(options: argparse.Namespace) -> int:
 
 def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    found: list[Volume] = []
+    volumes: list[Volume] = []
     for name in options.names:
         with contextlib.suppress(CommandFailed):  # the removal itself reports the error
-            found += fetch(cluster, "volume", name).volumes
-    announce_removal(options, cluster, "remove volumes", found)
+            volumes += fetch(cluster, "volume", name).volumes
+    announce_removal(options, cluster, "remove volumes", volumes)
     if feature_level_of(cluster, "remove volumes") < STORAGE_LEVEL:
         return standalone.remove(options)
     for name in options.names:
@@ -96,10 +98,10 @@ def remove(options: argparse.Namespace) -> int:
 def _warn_of_slots(cluster: Cluster, names: Sequence[str]) -> None:
     """Warns that the removed volumes' per-task volumes remain, since those hold the data."""
     try:
-        left = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
+        remaining = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
     except CommandFailed:  # the removal has succeeded all the same
         return
-    if slots := sorted(name for name in left if slot_stem(name) in names):
+    if slots := sorted(name for name in remaining if slot_stem(name) in names):
         output.warn(f"the volumes of single tasks stay; to remove them: fairway volume rm {' '.join(slots)}")
 
 
@@ -109,12 +111,12 @@ def grow(options: argparse.Namespace) -> int:
     except ValueError as error:
         raise CommandFailed(f"grow volume {options.volume}", f"the size {error}", EXIT_USAGE) from None
 
-    def grown(volume: Volume) -> bool:
+    def is_grown(volume: Volume) -> bool:
         if volume.grow_problem:
             raise CommandFailed(f"grow volume {options.volume}", volume.grow_problem)
         return not volume.node_id or volume.size_bytes >= size_bytes
 
-    volume = _change(options, "grow", grown, grow_bytes=size_bytes)
+    volume = _change(options, "grow", is_grown, grow_bytes=size_bytes)
     return _print_result(options, volume, f"Volume {options.volume} has {SIZE.format_value(size_bytes)}")
 
 
@@ -188,17 +190,19 @@ def move(options: argparse.Namespace) -> int:
 
 def convert(options: argparse.Namespace) -> int:
     operation = f"convert volume {options.volume}"
-    storage = _asked_storage(options, operation)
+    storage = _storage_from_options(options, operation)
     cluster = connect(options)
     require_level(cluster, operation, DATA_LEVEL, "conversions")
 
-    def converted(volume: Volume) -> bool:
+    def is_converted(volume: Volume) -> bool:
         return not volume.HasField("conversion")
 
-    named = _change(options, "convert", converted, convert=storage)
-    for volume in volume_and_slots(named, fetch(cluster, "volume", "").volumes):
-        wait_for_volume(cluster, options, f"convert volume {full_name(volume)}", volume.meta.id, converted)
-    return _print_result(options, named, f"Volume {options.volume} has the driver {format_driver(named.storage)}")
+    named_volume = _change(options, "convert", is_converted, convert=storage)
+    for volume in volume_and_slots(named_volume, fetch(cluster, "volume", "").volumes):
+        wait_for_volume(cluster, options, f"convert volume {full_name(volume)}", volume.meta.id, is_converted)
+    return _print_result(
+        options, named_volume, f"Volume {options.volume} has the driver {format_driver(named_volume.storage)}"
+    )
 
 
 def reset(options: argparse.Namespace) -> int:
@@ -223,10 +227,10 @@ def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:
 
 
 def _remove_snapshot(options: argparse.Namespace, name: str, for_good: bool = False) -> Volume:
-    def gone(volume: Volume) -> bool:
+    def is_gone(volume: Volume) -> bool:
         return all(snapshot.name != name for snapshot in volume.snapshots)
 
-    return _change(options, "remove a snapshot of", gone, remove_snapshot=name, force=for_good)
+    return _change(options, "remove a snapshot of", is_gone, remove_snapshot=name, force=for_good)
 
 
 def _is_settled(volume: Volume) -> bool:
@@ -249,8 +253,8 @@ def wait_for_volume(
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     with waiting(cluster, operation, timeout_ms, f"It continues; see: fairway volume why {volume_id}") as wait:
         for volume in wait.poll(lambda: fetch(cluster, "volume", volume_id).volumes[0], POLL_S_MAX):
-            if why := volume.failure.message or volume.problem:
-                raise CommandFailed(operation, why)
+            if problem := volume.failure.message or volume.problem:
+                raise CommandFailed(operation, problem)
             if done(volume):
                 break
     return volume

@@ -24,7 +24,7 @@ from proto.storage_pb2 import ExportVolumeRequest
 from spec.volumes.storage import MEMORY
 
 CHUNK_BYTES = 256 << 10
-_GZIP = b"\x1f\x8b"
+_GZIP_MAGIC = b"\x1f\x8b"
 
 
 def import_volume(options: argparse.Namespace) -> int:
@@ -36,15 +36,15 @@ def import_volume(options: argparse.Namespace) -> int:
     with _open_source(operation, options.file) as file:
         with contextlib.suppress(OSError):
             target.archive_bytes = os.fstat(file.fileno()).st_size
-        sending = _ArchiveSender(target, file)
+        sender = _ArchiveSender(target, file)
         cluster = connect(options)
         if options.replace:
             warn_unless_kept(cluster, options.volume, MEMORY, "its present data are replaced")
         try:
-            reply = cluster.call(operation, lambda control: control.ImportVolume(iter(sending)))
+            reply = cluster.call(operation, lambda control: control.ImportVolume(iter(sender)))
         except CommandFailed:
-            if sending.failure is not None:
-                raise CommandFailed(operation, f"{options.file}: {sending.failure}") from None
+            if sender.failure is not None:
+                raise CommandFailed(operation, f"{options.file}: {sender.failure}") from None
             raise
     for name in reply.skipped:
         output.warn(f"{name} was skipped: it is a device")
@@ -88,9 +88,9 @@ def _open_destination(name: str) -> Iterator[BinaryIO]:
                     os.fsync(file.fileno())
     else:
         with durable.replacing(path.resolve()) as file:
-            packed = path.suffix in (".gz", ".tgz")
-            with gzip.GzipFile(path.name, "wb", fileobj=file) if packed else contextlib.nullcontext(file) as out:
-                yield cast(BinaryIO, out)
+            is_gzip = path.suffix in (".gz", ".tgz")
+            with gzip.GzipFile(path.name, "wb", fileobj=file) if is_gzip else contextlib.nullcontext(file) as stream:
+                yield cast(BinaryIO, stream)
 
 
 class _ArchiveSender:
@@ -128,5 +128,5 @@ def _open_source(operation: str, path: str) -> Iterator[BinaryIO]:
             except OSError as error:
                 raise CommandFailed(operation, f"{path}: {error.strerror or error}") from error
         buffered = io.BufferedReader(cast(io.RawIOBase, file), CHUNK_BYTES)
-        packed = buffered.peek(len(_GZIP))[: len(_GZIP)] == _GZIP
-        yield cast(BinaryIO, gzip.GzipFile(fileobj=buffered)) if packed else buffered
+        is_gzip = buffered.peek(len(_GZIP_MAGIC))[: len(_GZIP_MAGIC)] == _GZIP_MAGIC
+        yield cast(BinaryIO, gzip.GzipFile(fileobj=buffered)) if is_gzip else buffered

@@ -9,16 +9,16 @@ from proto.backup_policy_pb2 import BackupPolicy
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import POLICY
 
-NEEDS_LEVEL = "schedules of volumes outside Compose files"
+NEEDS_LEVEL = "schedules of volumes outside Compose files"  # names the feature in the error for an older cluster
 
 
 def asked_policy(options: argparse.Namespace, operation: str) -> BackupPolicy:
     """Builds a backup policy with only the fields that the options set."""
     policy = BackupPolicy()
     key_path = KeyPath(Diagnostics())
-    keep = dict(rule.strip().partition("=")[::2] for rule in options.keep.split(",")) if options.keep else None
-    given = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": keep}
-    POLICY.read({key: value for key, value in given.items() if value}, policy, key_path)
+    retention = dict(rule.strip().partition("=")[::2] for rule in options.keep.split(",")) if options.keep else None
+    settings = {"to": options.to, "schedule": options.schedule, "time_zone": options.time_zone, "keep": retention}
+    POLICY.read({key: value for key, value in settings.items() if value}, policy, key_path)
     if key_path.findings.problems:
         raise CommandFailed(operation, "; ".join(map(str, key_path.findings.problems)), EXIT_USAGE)
     return policy

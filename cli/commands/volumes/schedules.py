@@ -19,13 +19,13 @@ from spec.volumes.backups import format_retention
 
 def back_up(options: argparse.Namespace) -> int:
     """Changes the volume's schedule if a schedule option is given, and otherwise backs it up now."""
-    changes = options.schedule or options.time_zone or options.keep
-    if not (changes or options.stop):
+    changes_schedule = options.schedule or options.time_zone or options.keep
+    if not (changes_schedule or options.stop):
         return backups.back_up(options)
     operation = f"change the schedule of volume {options.volume}"
     if options.cancel or options.accept_size or options.accept_older:
         raise CommandFailed(operation, "--cancel, --accept-size and --accept-older are for a single backup", EXIT_USAGE)
-    if options.stop and (changes or options.to):
+    if options.stop and (changes_schedule or options.to):
         raise CommandFailed(operation, "--stop takes no target and no schedule", EXIT_USAGE)
     request = ChangeVolumeRequest(volume=options.volume, force=options.yes)
     if options.stop:
@@ -43,5 +43,5 @@ def _describe_policy(policy: BackupPolicy) -> str:
         return "is no longer backed up; its backups are kept"
     if not policy.cron:
         return f"is backed up to {policy.target} only on request"
-    when = f'"{policy.cron}" ({policy.time_zone or "UTC"})'
-    return f"is backed up to {policy.target} at {when}, and keeps {format_retention(policy.keep) or 'all backups'}"
+    schedule = f'"{policy.cron}" ({policy.time_zone or "UTC"})'
+    return f"is backed up to {policy.target} at {schedule}, and keeps {format_retention(policy.keep) or 'all backups'}"

@@ -28,7 +28,7 @@ from proto.trash_pb2 import (
 )
 from spec.volumes.trash import matches_id, undo_command
 
-_SECRETS = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
+_SECRET_CHOICES = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -55,7 +55,7 @@ def restore(options: argparse.Namespace) -> int:
     operation = "restore from the trash"
     option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
     request = RestoreTrashRequest(
-        ids=options.ids, into=options.into, into_app=options.into_app, secrets=_SECRETS[options.secrets]
+        ids=options.ids, into=options.into, into_app=options.into_app, secrets=_SECRET_CHOICES[options.secrets]
     )
     reply = cluster.ask(operation).RestoreTrash(request)
     if _follow(cluster, options, operation, reply, "Restored {volume} from {source}"):
@@ -72,14 +72,17 @@ def rename(options: argparse.Namespace) -> int:
         new_name=options.new,
         app=options.app,
         replace=options.replace,
-        secrets=_SECRETS[options.secrets],
+        secrets=_SECRET_CHOICES[options.secrets],
     )
     reply = cluster.ask(operation).RenameVolume(request)
     if _follow(cluster, options, operation, reply, "Renamed {source} to {volume}"):
-        first = f"run `fairway rm {options.new}`" if options.app else "deploy the earlier file"
-        back = f"fairway volume rename {'--app ' * options.app}{options.new} {options.old} --replace"
+        first_step = f"run `fairway rm {options.new}`" if options.app else "deploy the earlier file"
+        rename_command = f"fairway volume rename {'--app ' * options.app}{options.new} {options.old} --replace"
         print(f"The data that this replaced are in the trash as {reply.trash_id}.", flush=True)
-        print(with_tenant(f"To undo: {first}, then `{back}` and `{undo_command(reply.trash_id)}`"), file=sys.stderr)
+        print(
+            with_tenant(f"To undo: {first_step}, then `{rename_command}` and `{undo_command(reply.trash_id)}`"),
+            file=sys.stderr,
+        )
     return EXIT_OK
 
 
@@ -87,8 +90,8 @@ def remove(options: argparse.Namespace) -> int:
     cluster = connect(options)
     operation = "delete from the trash"
     if asks_first(options):
-        named = [entry for entry in list_trash(cluster) if any(matches_id(entry.id, text) for text in options.ids)]
-        lines = [escape_controls(f"{entry.id}  {origin_of(entry)}") for entry in named]
+        entries = [entry for entry in list_trash(cluster) if any(matches_id(entry.id, text) for text in options.ids)]
+        lines = [escape_controls(f"{entry.id}  {origin_of(entry)}") for entry in entries]
         if lines and not agrees("\n  ".join(["This cannot be undone:", *lines]) + "\nDelete?"):
             raise CommandFailed(operation, "nothing was deleted")
     reply = cluster.ask(operation).RemoveTrash(RemoveTrashRequest(ids=options.ids))
@@ -99,7 +102,9 @@ def remove(options: argparse.Namespace) -> int:
     return EXIT_OK
 
 
-def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply: RestoredVolumes, line: str) -> bool:
+def _follow(
+    cluster: Cluster, options: argparse.Namespace, operation: str, reply: RestoredVolumes, message_template: str
+) -> bool:
     """Waits for the volumes and prints the result. Returns whether to print how to recover the replaced data."""
 
     def is_done(volume: Volume) -> bool:
@@ -110,7 +115,7 @@ def _follow(cluster: Cluster, options: argparse.Namespace, operation: str, reply
     for restored in reply.restored:
         wait_for_volume(cluster, options, operation, restored.volume_id, is_done)
         if options.output != "json":
-            print(line.format(volume=restored.volume, source=restored.source))
+            print(message_template.format(volume=restored.volume, source=restored.source))
     if options.output == "json":
         output.print_json(output.plain(reply))
         return False

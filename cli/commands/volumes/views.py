@@ -30,15 +30,18 @@ def pools(options: argparse.Namespace) -> int:
     reserved = Counter[tuple[str, str]]()
     for volume in fetch(cluster, "volume", "").volumes:
         reserved.update(dict.fromkeys(reservations(volume), volume.storage.size_bytes))
-    found = [
-        (node.meta.name, pool, pool.size_bytes if pool.device and place in reserved else reserved[place])
+    pool_usage = [
+        (node.meta.name, pool, pool.size_bytes if pool.device and pool_key in reserved else reserved[pool_key])
         for node in list_nodes(cluster)
         for pool in node.description.storage.pools
-        for place in [(node.meta.id, pool.name)]
+        for pool_key in [(node.meta.id, pool.name)]
     ]
     if options.output == "json":
         output.print_json(
-            [{"node": node, **output.plain(pool), "reserved_bytes": taken} for node, pool, taken in found]
+            [
+                {"node": node, **output.plain(pool), "reserved_bytes": reserved_bytes}
+                for node, pool, reserved_bytes in pool_usage
+            ]
         )
         return EXIT_OK
     rows = [
@@ -46,10 +49,13 @@ def pools(options: argparse.Namespace) -> int:
             node,
             pool.name,
             ", ".join(pool.classes) or "-",
-            *map(bytes_text, (pool.size_bytes, taken, max(min(pool.size_bytes - taken, pool.free_bytes), 0))),
+            *map(
+                bytes_text,
+                (pool.size_bytes, reserved_bytes, max(min(pool.size_bytes - reserved_bytes, pool.free_bytes), 0)),
+            ),
             pool.problem or ("raw device" if pool.device else ""),
         )
-        for node, pool, taken in found
+        for node, pool, reserved_bytes in pool_usage
     ]
     output.print_table(("HOST", "POOL", "CLASSES", "SIZE", "RESERVED", "LEFT", "MESSAGE"), rows)
     return EXIT_OK
