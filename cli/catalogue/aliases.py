@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 from cli.catalogue.families import PATHS
 
-# The first words of a command line, and what they stand for. An alias whose arguments differ is a command of its own,
-# with `replaced_by`.
+# Maps the first words of a command line to their replacement. A former command whose arguments differ is not listed
+# here, but declared as a Command with `replaced_by`.
 ALIASES: Mapping[str, str] = {
     "auth rotate-ca": "cluster rotate-ca",
     "auth rotate-key": "cluster rotate-key",
@@ -25,19 +25,19 @@ ALIASES: Mapping[str, str] = {
     "restore": "cluster restore",
     "token": "host token",
 }
-# These work in every family that has the verb.
+# Aliases of verbs. Each works in every command family that has the current verb.
 VERBS: Mapping[str, str] = {"inspect": "show", "list": "ls", "remove": "rm", "delete": "rm"}
 
 
 def resolve(words: Sequence[str]) -> list[str]:
-    """Returns a command line with the current name of its command."""
-    found = _with_current_verb(words)
-    if " ".join(found[:2]) in PATHS or found in (["config", "--help"], ["config", "-h"]):
-        return found  # `config` is also a family
+    """Returns the command line with any alias replaced by the command's current name."""
+    arguments = _with_current_verb(words)
+    if " ".join(arguments[:2]) in PATHS or arguments in (["config", "--help"], ["config", "-h"]):
+        return arguments  # `config` is also a family
     for length in (2, 1):
-        if name := ALIASES.get(" ".join(found[:length])):
-            return _with_current_verb([*name.split(), *found[length:]])
-    return found
+        if name := ALIASES.get(" ".join(arguments[:length])):
+            return _with_current_verb([*name.split(), *arguments[length:]])
+    return arguments
 
 
 def _with_current_verb(words: Sequence[str]) -> list[str]:

@@ -24,7 +24,7 @@ from cli.catalogue.command import (
     repeatable,
 )
 
-# As in `docker exec` and `docker run`.
+# Options of the process that `exec` and `run` start. They match those of `docker exec` and `docker run`.
 PROCESS = (
     flag("-i", "--interactive", help="pass standard input to the command (default if it is redirected)"),
     flag("-t", "--tty", help="give the command a terminal"),

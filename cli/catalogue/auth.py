@@ -6,7 +6,9 @@ from cli.catalogue.command import OUTPUT, QUIET, Command, OneName, flag, option,
 from cli.catalogue.rotation import ROTATION
 
 ROLES = ("viewer", "deployer", "developer", "admin")  # copied from proto/rules/roles.py, so help need not import it
-_ACCOUNTS, _GRANTS, _OWN = (f"cli.commands.auth.{module}:" for module in ("accounts", "grants", "own"))
+_ACCOUNTS = "cli.commands.auth.accounts:"
+_GRANTS = "cli.commands.auth.grants:"
+_OWN_ACCOUNT = "cli.commands.auth.own:"
 _NAME = option("name", metavar="NAME", help="name of the account")
 _APP = option("--app", action=OneName, metavar="APP", help="limit the grant to this app of the tenant")
 _USE = repeatable(
@@ -48,7 +50,7 @@ AUTH: tuple[Command, ...] = (
     ),
     Command(
         "auth accept",
-        f"{_OWN}accept",
+        f"{_OWN_ACCOUNT}accept",
         "Accept an invitation: create a private key on this machine and store a context.",
         ("fairway auth accept fairway-invitation-...", "fairway auth accept - --name production < invitation.txt"),
         (
@@ -138,7 +140,7 @@ AUTH: tuple[Command, ...] = (
     ),
     Command(
         "auth whoami",
-        f"{_OWN}whoami",
+        f"{_OWN_ACCOUNT}whoami",
         "Show your identity and grants.",
         ("fairway auth whoami",),
         (QUIET, OUTPUT),
@@ -146,7 +148,7 @@ AUTH: tuple[Command, ...] = (
     ),
     Command(
         "auth can-i",
-        f"{_OWN}can_i",
+        f"{_OWN_ACCOUNT}can_i",
         "Check whether you may do something. The exit status is 0 for yes and 1 for no.",
         ("fairway auth can-i deploy web", "fairway auth can-i logs --tenant shop", "fairway auth can-i host rm"),
         (

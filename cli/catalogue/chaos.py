@@ -5,10 +5,10 @@ from __future__ import annotations
 from cli.catalogue.command import OUTPUT, Command, Option, option
 
 
-def _experiment(kind: str, help: str, example: str, *own: Option) -> Command:
+def _experiment(kind: str, help: str, example: str, *extra_options: Option) -> Command:
     options = (
         option("service", metavar="SERVICE", help="SERVICE or APP/SERVICE"),
-        *own,
+        *extra_options,
         option("--tasks", metavar="N", type=int, default=1, help="number of ready tasks, chosen at random (default 1)"),
         option("--for", dest="duration", metavar="DURATION", default="30s", help="how long it lasts (default 30s)"),
         option("--check", metavar="COMMAND", help="run this shell command here every second, and abort when it fails"),

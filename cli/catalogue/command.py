@@ -39,7 +39,7 @@ class Command:
     options: tuple[Option, ...] = ()
     form: str = field(default="", kw_only=True)
     method: str = field(default="", kw_only=True)  # the API method or permission verb that `auth can-i` checks
-    replaced_by: str = field(default="", kw_only=True)  # what to type instead; help does not list such a command
+    replaced_by: str = field(default="", kw_only=True)  # what to type instead; help omits a replaced command
 
     @property
     def summary(self) -> str:
@@ -91,7 +91,7 @@ def host_option(help: str) -> Option:
 
 
 def compatibility_flag(*names: str) -> Option:
-    """Returns a hidden flag for compatibility with other tools. It asks for what Fairway does anyway."""
+    """Returns a hidden flag that other tools have. It requests behaviour that is Fairway's default."""
     return Option(names, {"action": "store_true", "help": argparse.SUPPRESS})
 
 

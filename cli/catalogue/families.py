@@ -1,4 +1,7 @@
-"""Collects all commands in the order in which help lists them. It must stay fast to import."""
+"""Collects all commands in the order in which help lists them. This module must stay fast to import.
+
+A family is a group of commands with the same first words, such as `volume` or `backup target`.
+"""
 
 from __future__ import annotations
 
@@ -102,6 +105,6 @@ LISTED = {command.path: command for command in COMMANDS if not command.replaced_
 
 
 def family_help(family: str) -> str:
-    """Returns a sentence, or "" if there is no such family."""
+    """Returns a family's description as a sentence, or "" if there is no such family."""
     text = FAMILIES.get(family)
     return f"{text[0].upper()}{text[1:]}." if text else ""

@@ -15,11 +15,11 @@ def options_of(command: Command) -> tuple[Option, ...]:
     return (*command.options, *_form_options(command.form)) if command.form else command.options
 
 
-def _form_options(place: str) -> Iterator[Option]:
+def _form_options(form_name: str) -> Iterator[Option]:
     from spec.forms import Form, Sealed, SealedLines, table_of
     from spec.kinds import Flag, TextList
 
-    table = table_of(place)
+    table = table_of(form_name)
     required = table.needs if isinstance(table, Form) else ()
     for field in table.fields:
         if field.key == "name":

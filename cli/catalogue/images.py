@@ -19,7 +19,7 @@ from cli.catalogue.command import (
 
 CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 CONTAINERD_NAMESPACE = "default"
-_OF_CONTAINERD = (
+_CONTAINERD_OPTIONS = (
     option(
         "-n",
         "--namespace",
@@ -35,7 +35,7 @@ _OF_CONTAINERD = (
 )
 _IMAGE = option("image", metavar="IMAGE", help="image name or digest prefix")
 _REGISTRY = option("registry", metavar="REGISTRY", help="registry host, such as docker.io or registry.example:5000")
-_OR_DOCKER_HUB = option(
+_OPTIONAL_REGISTRY = option(
     "registry",
     metavar="REGISTRY",
     nargs="?",
@@ -93,7 +93,7 @@ IMAGES: tuple[Command, ...] = (
             option("file", metavar="FILE", help="tar archive, or - for standard input"),
             option("--name", default="", help="image name (default: the name in the archive)"),
             flag("--from-containerd", help="FILE is the name of an image in this machine's containerd"),
-            *_OF_CONTAINERD,
+            *_CONTAINERD_OPTIONS,
             regions("loading:load", "load it into these regions"),
             OUTPUT,
         ),
@@ -107,7 +107,7 @@ IMAGES: tuple[Command, ...] = (
         (
             option("file", metavar="FILE|IMAGE", help="image in containerd, tar archive, or - for standard input"),
             option("--name", default="", help="image name in the cluster (default: unchanged)"),
-            *_OF_CONTAINERD,
+            *_CONTAINERD_OPTIONS,
             OUTPUT,
         ),
         method="LoadImage",
@@ -173,7 +173,7 @@ IMAGES: tuple[Command, ...] = (
             "pass registry | fairway registry login registry.example -u ana --password-stdin",
         ),
         (
-            _OR_DOCKER_HUB,
+            _OPTIONAL_REGISTRY,
             option(
                 "-u",
                 "--user",
@@ -190,7 +190,7 @@ IMAGES: tuple[Command, ...] = (
         "cli.commands.registries:logout",
         "Log out from a registry.",
         ("fairway registry logout docker.io",),
-        (_OR_DOCKER_HUB, OUTPUT),
+        (_OPTIONAL_REGISTRY, OUTPUT),
     ),
     Command(
         "registry set",

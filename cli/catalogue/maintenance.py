@@ -5,15 +5,15 @@ from __future__ import annotations
 from cli.catalogue.command import DETACH, NODE, OUTPUT, QUIET, Command, Option, flag, option, repeatable
 from cli.catalogue.upgrade import ALLOW_DOWNGRADE, SHA256, UPGRADE, UPGRADE_FAIRWAY
 
-_WHICH = "name of the run (default: the open one, or else the last)"
-_RUN = option("run_name", metavar="MAINTENANCE", nargs="?", default="", help=_WHICH)
+_RUN_HELP = "name of the run (default: the open one, or else the last)"
+_RUN = option("run_name", metavar="MAINTENANCE", nargs="?", default="", help=_RUN_HELP)
 
 
-def _command(verb: str, about: str, examples: tuple[str, ...], *options: Option, form: str = "") -> Command:
+def _command(verb: str, description: str, examples: tuple[str, ...], *options: Option, form: str = "") -> Command:
     return Command(
         f"maintenance {verb}",
         f"cli.commands.maintenance:{verb.replace(' ', '_')}",
-        about,
+        description,
         tuple(f"fairway maintenance {verb} {example}".rstrip() for example in examples),
         options,
         form=form,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.catalogue.command import OUTPUT, Command, flag, host_option, option
 
 DOCKER_HOST = "unix:///var/run/docker.sock"
-_SOURCE = (
+_IMPORT_OPTIONS = (
     option("--docker-host", metavar="URL", default=DOCKER_HOST, help=f"Docker socket (default {DOCKER_HOST})"),
     option("--to", metavar="FOLDER", default=".", help="write one folder per app to FOLDER (default: .)"),
     flag("--digests", help="pin images by digest"),
@@ -24,14 +24,14 @@ MIGRATION: tuple[Command, ...] = (
             "fairway import swarm shop --to apps",
             "fairway import swarm --docker-host unix://...",
         ),
-        (option("stacks", metavar="STACK", nargs="*", help="limit to these (default: all)"), *_SOURCE),
+        (option("stacks", metavar="STACK", nargs="*", help="limit to these (default: all)"), *_IMPORT_OPTIONS),
     ),
     Command(
         "import compose",
         "cli.commands.migration:compose",
         "Generate Compose files from running Compose projects, with a plan for moving their data.",
         ("fairway import compose", "fairway import compose shop --to apps"),
-        (option("projects", metavar="PROJECT", nargs="*", help="limit to these (default: all)"), *_SOURCE),
+        (option("projects", metavar="PROJECT", nargs="*", help="limit to these (default: all)"), *_IMPORT_OPTIONS),
     ),
     Command(
         "volume import",

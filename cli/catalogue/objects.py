@@ -8,39 +8,39 @@ from cli.catalogue.command import ALL_TENANTS, OUTPUT, QUIET, Command, option
 from spec.stored import STORED, Stored, with_article
 
 
-def _commands(row: Stored) -> Iterator[Command]:
-    word = row.word
-    family = row.family
-    metavar = row.word.upper()
-    name = row.example.partition(" ")[0]
+def _commands(kind: Stored) -> Iterator[Command]:
+    kind_name = kind.word
+    family = kind.family
+    metavar = kind.word.upper()
+    example_name = kind.example.partition(" ")[0]
     names = option("names", metavar=metavar, nargs="+")
     yield Command(
         f"{family} create",
         "cli.commands.objects:create",
-        f"Create {with_article(word)}.",
-        (f"fairway {family} create {row.example}",),
-        (option("name", metavar="NAME", help=f"name of the new {word}"), OUTPUT),
-        form=row.form,
+        f"Create {with_article(kind_name)}.",
+        (f"fairway {family} create {kind.example}",),
+        (option("name", metavar="NAME", help=f"name of the new {kind_name}"), OUTPUT),
+        form=kind.form,
     )
     yield Command(
         f"{family} ls",
-        row.lister or "cli.commands.objects:ls",
-        f"List {row.plural}.",
+        kind.lister or "cli.commands.objects:ls",
+        f"List {kind.plural}.",
         (f"fairway {family} ls",),
         (ALL_TENANTS, QUIET, OUTPUT),
     )
     yield Command(
         f"{family} show",
         "cli.commands.objects:inspect",
-        f"Show the details of {row.plural}.",
-        (f"fairway {family} show {name}",),
+        f"Show the details of {kind.plural}.",
+        (f"fairway {family} show {example_name}",),
         (names, OUTPUT),
     )
     yield Command(
         f"{family} rm",
         "cli.commands.objects:remove",
-        f"Remove {row.plural}.",
-        (f"fairway {family} rm {name}",),
+        f"Remove {kind.plural}.",
+        (f"fairway {family} rm {example_name}",),
         (names,),
     )
 

@@ -9,7 +9,7 @@ _LOGIN = "cli.commands.auth.login:"
 _PROVIDERS = "cli.commands.auth.providers:"
 _PROVIDER = option("name", metavar="PROVIDER", help="name of the provider")
 _RULE = option("name", metavar="RULE", help="name of the rule")
-_SHOWN = (ADDRESS, flag("-q", "--quiet", help="print only the link"), OUTPUT)
+_DISPLAY_OPTIONS = (ADDRESS, flag("-q", "--quiet", help="print only the link"), OUTPUT)
 _SETTINGS = (
     option(
         "--client-id",
@@ -68,7 +68,7 @@ OIDC: tuple[Command, ...] = (
                 "--issuer", metavar="URL", default="", help="default for pipelines: that of github.com or gitlab.com"
             ),
             *_SETTINGS,
-            *_SHOWN,
+            *_DISPLAY_OPTIONS,
         ),
     ),
     Command(
@@ -80,7 +80,7 @@ OIDC: tuple[Command, ...] = (
             _PROVIDER,
             *_SETTINGS,
             flag("--new-link", help="replace the key of the link, and of all refresh tokens"),
-            *_SHOWN,
+            *_DISPLAY_OPTIONS,
         ),
     ),
     Command("auth provider ls", f"{_PROVIDERS}ls", "List providers.", ("fairway auth provider ls",), (QUIET, OUTPUT)),
@@ -89,7 +89,7 @@ OIDC: tuple[Command, ...] = (
         f"{_PROVIDERS}show",
         "Show a provider, its rules, and the link to log in with.",
         ("fairway auth provider show corp", "fairway auth provider show github -q"),
-        (_PROVIDER, *_SHOWN),
+        (_PROVIDER, *_DISPLAY_OPTIONS),
     ),
     Command(
         "auth provider rm",

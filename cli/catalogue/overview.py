@@ -54,8 +54,8 @@ def short_help() -> str:
 
 def full_help() -> str:
     lines = [_USAGE, ""]
-    for title, words in GROUPS.items():
-        lines += [f"{title}:", *_rows([path for word in words.split() for path in paths_below(word)]), ""]
+    for title, command_names in GROUPS.items():
+        lines += [f"{title}:", *_rows([path for word in command_names.split() for path in paths_below(word)]), ""]
     lines += [_VARIABLES, "", "Exit status:"]
     for status, meaning in EXIT_STATUSES.items():
         lines.append(textwrap.fill(f"  {status:<4} {meaning.replace('`', '')}", 100, subsequent_indent=" " * 7))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cli.catalogue.command import OUTPUT, Command, Option, flag, host_option, option
 
-_RUN = "cli.commands.allow:"
+_MODULE = "cli.commands.allow:"
 _NODE = host_option("limit to this host (default: all hosts)")
 _APP = option("--app", metavar="APP[/SERVICE]", default="", help="limit to this app or service (default: all apps)")
 _ADMINS = flag("--admins-only", help="with --tenant: not for those who may only deploy or exec there")
@@ -12,7 +12,8 @@ _TARGET = option(
     "target", metavar="APP[/SERVICE]", nargs="?", default="", help="app or service to allow (default: all apps)"
 )
 
-_OF_VALUES: tuple[tuple[str, str, str, tuple[str, ...], tuple[Option, ...]], ...] = (
+# Each entry is (kind, metavar, help, examples, extra options).
+_KINDS_WITH_VALUE: tuple[tuple[str, str, str, tuple[str, ...], tuple[Option, ...]], ...] = (
     (
         "mount",
         "PATH",
@@ -49,7 +50,8 @@ _OF_VALUES: tuple[tuple[str, str, str, tuple[str, ...], tuple[Option, ...]], ...
         (),
     ),
 )
-_OF_TARGETS: tuple[tuple[str, str, str], ...] = (
+# Each entry is (kind, help, example).
+_KINDS_WITH_TARGET: tuple[tuple[str, str, str], ...] = (
     (
         "privileged",
         "Allow privileged containers, whose root user is root on the host.",
@@ -69,27 +71,27 @@ _OF_TARGETS: tuple[tuple[str, str, str], ...] = (
         "fairway allow unconfined ci/runner",
     ),
 )
-KINDS = (*(word for word, *_ in _OF_VALUES), *(word for word, *_ in _OF_TARGETS))
-LIMITED = ("capability", "unconfined", "log-receiver", "address")
+KINDS = (*(kind for kind, *_ in _KINDS_WITH_VALUE), *(kind for kind, *_ in _KINDS_WITH_TARGET))
+LIMITED = ("capability", "unconfined", "log-receiver", "address")  # the kinds that `allow limit` accepts
 
 PERMISSIONS: tuple[Command, ...] = (
     *(
         Command(
-            f"allow {word}",
-            f"{_RUN}allow_value",
+            f"allow {kind}",
+            f"{_MODULE}allow_value",
             help,
             examples,
-            (option("value", metavar=metavar), *more, _APP, _ADMINS, _NODE, OUTPUT),
+            (option("value", metavar=metavar), *extra_options, _APP, _ADMINS, _NODE, OUTPUT),
         )
-        for word, metavar, help, examples, more in _OF_VALUES
+        for kind, metavar, help, examples, extra_options in _KINDS_WITH_VALUE
     ),
     *(
-        Command(f"allow {word}", f"{_RUN}allow_target", help, (example,), (_TARGET, _ADMINS, _NODE, OUTPUT))
-        for word, help, example in _OF_TARGETS
+        Command(f"allow {kind}", f"{_MODULE}allow_target", help, (example,), (_TARGET, _ADMINS, _NODE, OUTPUT))
+        for kind, help, example in _KINDS_WITH_TARGET
     ),
     Command(
         "allow limit",
-        f"{_RUN}limit",
+        f"{_MODULE}limit",
         "Deny capabilities, profiles, log receivers or floating addresses that are not explicitly allowed.",
         ("fairway allow limit capability", "fairway allow limit unconfined --host host-1"),
         (option("kind", choices=LIMITED, help="what to limit"), _APP, _NODE, OUTPUT),
@@ -109,7 +111,7 @@ PERMISSIONS: tuple[Command, ...] = (
     ),
     Command(
         "allow ls",
-        f"{_RUN}ls",
+        f"{_MODULE}ls",
         "List permissions.",
         ("fairway allow ls", "fairway allow ls -o json"),
         (OUTPUT,),
@@ -117,7 +119,7 @@ PERMISSIONS: tuple[Command, ...] = (
     ),
     Command(
         "allow rm",
-        f"{_RUN}remove",
+        f"{_MODULE}remove",
         "Remove a permission. Repeat the arguments used to allow it. Running tasks stay; new ones do not start.",
         (
             "fairway allow rm mount /srv/media",

@@ -18,13 +18,14 @@ from spec.reference import pages, write
 
 MODULE = "cli.catalogue.reference"
 FOLDER = DOCS / "reference/commands"
-_COUNTS = {None: "{}", "?": "[{}]", "+": "{}...", "*": "[{}...]", "...": "[{}...]"}  # by argparse's nargs
+_USAGE_BY_NARGS = {None: "{}", "?": "[{}]", "+": "{}...", "*": "[{}...]", "...": "[{}...]"}
 
 
 def files() -> dict[Path, str]:
+    """Returns the content of each generated page, keyed by path."""
     aliases = {**ALIASES, **{command.path: command.replaced_by for command in COMMANDS if command.replaced_by}}
     aliases |= {f"KIND {old}": f"KIND {new}" for old, new in VERBS.items()}
-    parts = {
+    sections = {
         "commands": [*_index()][:-1],
         "aliases": _table("Alias | Command", (f"`{old}` | `{new}`" for old, new in sorted(aliases.items()))),
         "exit statuses": [
@@ -33,23 +34,23 @@ def files() -> dict[Path, str]:
             OWN_EXIT_STATUS,
         ],
     }
-    words = " ".join(GROUPS.values()).split()
-    return pages(parts, MODULE) | {FOLDER / f"{word}.md": "\n".join(_page(word)) for word in words}
+    command_names = " ".join(GROUPS.values()).split()
+    return pages(sections, MODULE) | {FOLDER / f"{word}.md": "\n".join(_page(word)) for word in command_names}
 
 
 def _index() -> Iterator[str]:
-    for title, words in GROUPS.items():
-        summaries = {word: family_help(word).rstrip(".") or LISTED[word].summary for word in words.split()}
-        rows = (f"[`{word}`](commands/{word}.md) | {_text(summary)}" for word, summary in summaries.items())
+    for title, command_names in GROUPS.items():
+        summaries = {name: family_help(name).rstrip(".") or LISTED[name].summary for name in command_names.split()}
+        rows = (f"[`{name}`](commands/{name}.md) | {_markdown(summary)}" for name, summary in summaries.items())
         yield from (f"## {title}", "", *_table("Command | Description", rows), "")
 
 
-def _page(word: str) -> Iterator[str]:
-    yield from (f"# fairway {word}", "", f"<!-- made by python -m {MODULE} -->", "")
-    if word not in LISTED:
-        yield from (family_help(word), "")
-    for path in paths_below(word):
-        if path != word:
+def _page(name: str) -> Iterator[str]:
+    yield from (f"# fairway {name}", "", f"<!-- made by python -m {MODULE} -->", "")
+    if name not in LISTED:
+        yield from (family_help(name), "")
+    for path in paths_below(name):
+        if path != name:
             yield from (f"## fairway {path}", "")
         yield from _command(LISTED[path])
     yield from ("[Commands](../commands.md) lists the other commands, and the options that all of them take.", "")
@@ -57,14 +58,26 @@ def _page(word: str) -> Iterator[str]:
 
 def _command(command: Command) -> Iterator[str]:
     options = [option for option in options_of(command) if not option.hidden]
-    needed = [option for option in options if not option.names[0].startswith("-") or option.settings.get("required")]
-    usage = ["fairway", command.path, *["[OPTIONS]"] * (needed != options), *map(_format_option, needed)]
-    yield from (_text(command.help), "", "```sh", *command.examples, "```", "", f"Usage: `{' '.join(usage)}`", "")
+    usage_options = [
+        option for option in options if not option.names[0].startswith("-") or option.settings.get("required")
+    ]
+    usage = ["fairway", command.path, *["[OPTIONS]"] * (usage_options != options), *map(_format_option, usage_options)]
+    yield from (
+        _markdown(command.help),
+        "",
+        "```sh",
+        *command.examples,
+        "```",
+        "",
+        f"Usage: `{' '.join(usage)}`",
+        "",
+    )
     rows = [
         # GitHub ends a cell at a bar within a code span, and MkDocs would show the backslash of an escaped one.
-        f"`{_format_option(option).replace('|', ' or ')}` | {_text(option.settings.get('help', '').replace('%%', '%'))}"
+        f"`{_format_option(option).replace('|', ' or ')}` | "
+        f"{_markdown(option.settings.get('help', '').replace('%%', '%'))}"
         for option in options
-        if "help" in option.settings or option not in needed
+        if "help" in option.settings or option not in usage_options
     ]
     if rows:
         yield from (*_table("Argument | Description", rows), "")
@@ -75,13 +88,13 @@ def _format_option(option: Option) -> str:
     choices = f"{{{','.join(settings['choices'])}}}" if "choices" in settings else ""
     value = settings.get("metavar") or choices or option.names[-1].lstrip("-").upper()
     takes_value = not str(settings.get("action")).startswith("store_") and settings.get("nargs") != 0
-    value = _COUNTS[settings.get("nargs")].format(value) if takes_value else ""
+    value = _USAGE_BY_NARGS[settings.get("nargs")].format(value) if takes_value else ""
     return f"{', '.join(option.names)} {value}".strip() if option.names[0].startswith("-") else value
 
 
-def _text(plain: str) -> str:
-    """Returns help as Markdown. Its code spans stay as they are."""
-    parts = re.sub(r"'(fairway [^']+)'", r"`\1`", plain).split("`")
+def _markdown(help_text: str) -> str:
+    """Converts help text to Markdown, leaving its code spans unchanged."""
+    parts = re.sub(r"'(fairway [^']+)'", r"`\1`", help_text).split("`")
     parts[::2] = (re.sub(r"[*|\\]", r"\\\g<0>", part).replace("<", "&lt;") for part in parts[::2])
     return "`".join(parts)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, Command, flag, repeatable
 
-_RUN = "cli.commands.auth.rotation:"
+_MODULE = "cli.commands.auth.rotation:"
 _COMMON = (
     repeatable("--skip", metavar="HOST", help="do not wait for this host, which catches up later; may be repeated"),
     DETACH,
@@ -15,7 +15,7 @@ _COMMON = (
 ROTATION: tuple[Command, ...] = (
     Command(
         "cluster rotate-ca",
-        f"{_RUN}rotate_ca",
+        f"{_MODULE}rotate_ca",
         "Replace the CA of hosts and accounts without an outage.",
         ("fairway cluster rotate-ca", "fairway cluster rotate-ca --stolen"),
         (
@@ -29,14 +29,14 @@ ROTATION: tuple[Command, ...] = (
     ),
     Command(
         "cluster rotate-key",
-        f"{_RUN}rotate_key",
+        f"{_MODULE}rotate_key",
         "Replace the cluster key and encrypt all stored secrets again, without an outage.",
         ("fairway cluster rotate-key",),
         _COMMON,
     ),
     Command(
         "cluster rotation",
-        f"{_RUN}status",
+        f"{_MODULE}status",
         "Show the latest rotation, what it waits for, and what a thief could have read.",
         ("fairway cluster rotation", "fairway cluster rotation -o json"),
         (OUTPUT,),

@@ -5,35 +5,35 @@ from __future__ import annotations
 from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, QUIET, TIMEOUT, Command, Option, flag, option, repeatable
 
 
-def _name(word: str) -> Option:
-    return option("name", metavar=word.upper(), help="name, or TENANT/NAME outside the default tenant")
+def _name(kind: str) -> Option:
+    return option("name", metavar=kind.upper(), help="name, or TENANT/NAME outside the default tenant")
 
 
 _FILE = option("file", metavar="FILE", help="file with the content (up to 500 KiB), or - for standard input")
 
 
-def _create(word: str, help: str, examples: tuple[str, ...]) -> Command:
-    labels = repeatable("-l", "--label", metavar="NAME=VALUE", help=f"set a label on the {word}; may be repeated")
-    options = (_name(word), _FILE, labels, OUTPUT)
-    return Command(f"{word} create", "cli.commands.files:create", help, examples, options)
+def _create(kind: str, help: str, examples: tuple[str, ...]) -> Command:
+    labels = repeatable("-l", "--label", metavar="NAME=VALUE", help=f"set a label on the {kind}; may be repeated")
+    options = (_name(kind), _FILE, labels, OUTPUT)
+    return Command(f"{kind} create", "cli.commands.files:create", help, examples, options)
 
 
-def _ls(word: str, help: str) -> Command:
-    return Command(f"{word} ls", "cli.commands.files:ls", help, (f"fairway {word} ls",), (ALL_TENANTS, QUIET, OUTPUT))
+def _ls(kind: str, help: str) -> Command:
+    return Command(f"{kind} ls", "cli.commands.files:ls", help, (f"fairway {kind} ls",), (ALL_TENANTS, QUIET, OUTPUT))
 
 
-def _inspect(word: str, help: str, name: str) -> Command:
-    example = f"fairway {word} show {name}"
-    return Command(f"{word} show", "cli.commands.files:inspect", help, (example,), (_name(word), OUTPUT))
+def _inspect(kind: str, help: str, name: str) -> Command:
+    example = f"fairway {kind} show {name}"
+    return Command(f"{kind} show", "cli.commands.files:inspect", help, (example,), (_name(kind), OUTPUT))
 
 
-def _remove(word: str, name: str) -> Command:
-    names = option("names", metavar=word.upper(), nargs="+", help="name, or TENANT/NAME outside the default tenant")
+def _remove(kind: str, name: str) -> Command:
+    names = option("names", metavar=kind.upper(), nargs="+", help="name, or TENANT/NAME outside the default tenant")
     return Command(
-        f"{word} rm",
+        f"{kind} rm",
         "cli.commands.files:remove",
-        f"Remove {word}s. Fails if a service uses one.",
-        (f"fairway {word} rm {name}",),
+        f"Remove {kind}s. Fails if a service uses one.",
+        (f"fairway {kind} rm {name}",),
         (names, OUTPUT),
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeatable
 
-_RUN = "cli.commands.tenants.manage:"
+_MODULE = "cli.commands.tenants.manage:"
 _FORM = "spec.tenants:SETTINGS"
 _TENANT = option("name", metavar="TENANT")
 _DRY_RUN = flag("--dry-run", help="only show what would change")
@@ -12,7 +12,7 @@ _DRY_RUN = flag("--dry-run", help="only show what would change")
 TENANTS: tuple[Command, ...] = (
     Command(
         "tenant create",
-        f"{_RUN}create",
+        f"{_MODULE}create",
         "Create an isolated tenant. A tenant that exists and is not isolated is granted what its apps use.",
         (
             "fairway tenant create shop --domain shop.example.com --port-range 9000-9099",
@@ -23,7 +23,7 @@ TENANTS: tuple[Command, ...] = (
     ),
     Command(
         "tenant update",
-        f"{_RUN}update",
+        f"{_MODULE}update",
         "Change the grants, defaults or quota of a tenant. Options that may be repeated add to what it has.",
         (
             "fairway tenant update shop --domain shop.example.org --memory-limit 64g --default-memory 512m",
@@ -41,7 +41,7 @@ TENANTS: tuple[Command, ...] = (
     ),
     Command(
         "tenant ls",
-        f"{_RUN}ls",
+        f"{_MODULE}ls",
         "List the tenants that you can see.",
         ("fairway tenant ls",),
         (QUIET, OUTPUT),
@@ -49,7 +49,7 @@ TENANTS: tuple[Command, ...] = (
     ),
     Command(
         "tenant show",
-        f"{_RUN}show",
+        f"{_MODULE}show",
         "Show the grants of a tenant and its usage against its quota.",
         ("fairway tenant show", "fairway tenant show shop -o json"),
         (option("name", metavar="TENANT", nargs="?", default="", help="default: the tenant you work in"), OUTPUT),
@@ -57,7 +57,7 @@ TENANTS: tuple[Command, ...] = (
     ),
     Command(
         "tenant rm",
-        f"{_RUN}remove",
+        f"{_MODULE}remove",
         "Remove a tenant that has no apps and volumes, with its secrets, images, permissions and grants.",
         ("fairway tenant rm shop",),
         (_TENANT, _DRY_RUN, OUTPUT),
