@@ -41,6 +41,7 @@ from bench.table import Report
 from bench.volume import measure as volume
 from lab.layout import LabError
 
+# Maps each benchmark's name to its description and the function that runs it.
 BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "deploy": (
         "from `deploy` returning to N tasks running on one host, beside Docker Swarm and bare runc",
@@ -85,6 +86,7 @@ BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "cli": ("`fairway ps` beside importing gRPC and protobuf, and beside `docker ps`", cli.measure),
     "idle": ("memory and CPU of fairwayd, idle and with 50 tasks, beside dockerd", idle.measure),
 }
+# A side is one of the systems that a benchmark compares: Fairway or a peer.
 SIDES = (
     "fairway",
     "swarm",
@@ -101,7 +103,7 @@ SIDES = (
 )
 
 
-def _hosts(text: str) -> int:
+def _parse_host_count(text: str) -> int:
     if not text.isdigit() or not 2 <= int(text) <= scale.HOSTS_MAX:
         raise argparse.ArgumentTypeError(f"give a number from 2 to {scale.HOSTS_MAX}")
     return int(text)
@@ -117,10 +119,14 @@ def main() -> int:
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
     parser.add_argument("--only", choices=SIDES, action="append", help="measure these sides only; may be repeated")
-    of_scale = parser.add_argument_group("scale")
-    of_scale.add_argument("--hosts", type=_hosts, action="append", metavar="N", help="this size; may be repeated")
-    of_scale.add_argument("--row", choices=scale.ROWS, action="append", help="only this row; may be repeated")
-    of_scale.add_argument("--profile", type=Path, metavar="FOLDER", help="write a profile of the leader for each row")
+    scale_group = parser.add_argument_group("scale")
+    scale_group.add_argument(
+        "--hosts", type=_parse_host_count, action="append", metavar="N", help="this size; may be repeated"
+    )
+    scale_group.add_argument("--row", choices=scale.ROWS, action="append", help="only this row; may be repeated")
+    scale_group.add_argument(
+        "--profile", type=Path, metavar="FOLDER", help="write a profile of the leader for each row"
+    )
     arguments = parser.parse_args()
     if (arguments.hosts or arguments.row or arguments.profile) and arguments.name != "scale":
         parser.error("only scale has --hosts, --row and --profile")
@@ -132,7 +138,7 @@ def main() -> int:
         for name, (text, _) in sorted(BENCHMARKS.items()):
             print(f"{name:12} {text}")
         return 0
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all that was started is ended
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # unwinds the stack, so that cleanup runs
     try:
         if arguments.all:
             report = goals.measure()

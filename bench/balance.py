@@ -24,8 +24,8 @@ RUNS = sized(5, 1)
 SECONDS = sized(1.8, 0.12)  # per path and measurement
 DIRECT_SHARE_MIN = 0.9
 PATHS = ("direct", "vip", "haproxy")
-_ROWS = ("vip", "direct", "haproxy")
-# measure -> (its figure, unit, whether more is better)
+_COLUMN_PATHS = ("vip", "direct", "haproxy")
+# Maps each measurement to the figures that it reports, as (name, unit, whether higher is better).
 FIGURES = {
     "throughput": [("gbit_s", "Gbit/s", True)],
     "latency": [("rate", "round trips/s", True), ("p99_us", "µs, 99th percentile", False)],
@@ -37,24 +37,24 @@ services:
   far: {far}
   client: {client}
 """
-Found = dict[tuple[str, str, str, str], list[float]]  # (place, measure, figure, path)
+Found = dict[tuple[str, str, str, str], list[float]]  # values by (backend location, measurement, figure, path)
 
 
 def measure(sides: Sequence[str], measures: Sequence[str] = tuple(FIGURES), seconds: float = SECONDS) -> Report:
-    """Measures the three paths in short turns, RUNS times, with a local and with a remote backend."""
-    found: Found = {}
+    """Measures the three paths in short alternating turns, RUNS times, with a local and with a remote backend."""
+    samples: Found = {}
     paths = [path for path in PATHS if path != "haproxy" or "haproxy" in sides]
     with FairwaySide(base_root(), host_count=2) as side, contextlib.ExitStack() as stack:
         bench = _Bench(side, stack)
         for run in range(RUNS):
-            for place, service in (("same host", "near"), ("other host", "far")):
+            for location, service in (("same host", "near"), ("other host", "far")):
                 for name in measures:
                     result = bench.ask(name, service, paths, seconds)
                     for figure, _, _ in FIGURES[name]:
                         for path in paths:
-                            found.setdefault((place, name, figure, path), []).append(result[path][figure])
+                            samples.setdefault((location, name, figure, path), []).append(result[path][figure])
             print(f"run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
-    return _report(found, measures)
+    return _report(samples, measures)
 
 
 class _Bench:
@@ -62,9 +62,9 @@ class _Bench:
 
     def __init__(self, side: FairwaySide, stack: contextlib.ExitStack) -> None:
         self._lab = side.lab
-        on = "image: bench:1, command: [sleep, '1000000'], stop_grace_period: 0s"
+        common_keys = "image: bench:1, command: [sleep, '1000000'], stop_grace_period: 0s"
         services = {
-            name: f"{{{on}, deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}}}"
+            name: f"{{{common_keys}, deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}}}"
             for name, host in (("near", "host-1"), ("far", "host-2"), ("client", "host-1"))
         }
         side.deploy("balance", _APP.format(**services))
@@ -75,7 +75,7 @@ class _Bench:
             name: self._network("host-2" if name == "far" else "host-1", task.meta.id) for name, task in tasks.items()
         }
         self._proxies = {}
-        self._pids: list[int] = []  # of servers and proxies
+        self._pids: list[int] = []  # the servers and proxies, which `ask` pins to cores
         tunnel = tasks["near"].address.rpartition(".")[0] + ".1"
         for number, name in enumerate(("near", "far")):
             stack.enter_context(self._server(name, PORT))
@@ -86,21 +86,24 @@ class _Bench:
 
     def ask(self, name: str, service: str, paths: Sequence[str], seconds: float) -> dict[str, dict[str, float]]:
         """Runs one measurement in the client, and returns the figures by path."""
-        places = {
+        endpoints = {
             "direct": (self._addresses[service], PORT),
             "vip": (self._vips[service], PORT),
             "haproxy": self._proxies[service],
         }
-        arguments = [f"{path}={places[path][0]}:{places[path][1]}" for path in paths]
+        arguments = [f"{path}={endpoints[path][0]}:{endpoints[path][1]}" for path in paths]
         # A round trip between two cores takes twice as long as on one, on any path, and the scheduler switches between
         # both cases. Pinning to one core shows the path's own cost best.
-        cores = sorted(os.sched_getaffinity(0))[: None if name == "throughput" else 1]
+        core_count = None if name == "throughput" else 1
+        cores = sorted(os.sched_getaffinity(0))[:core_count]
         for thread in (thread for pid in self._pids for thread in Path(f"/proc/{pid}/task").iterdir()):
             with contextlib.suppress(ProcessLookupError):
                 os.sched_setaffinity(int(thread.name), cores)
-        pinned = ["taskset", "--cpu-list", ",".join(map(str, cores))]
-        printed = output_of([*pinned, *self._within("client", name, str(seconds), *arguments)], f"{name} of {service}")
-        result: dict[str, dict[str, float]] = json.loads(printed)
+        taskset = ["taskset", "--cpu-list", ",".join(map(str, cores))]
+        output = output_of(
+            [*taskset, *self._peer_command("client", name, str(seconds), *arguments)], f"{name} of {service}"
+        )
+        result: dict[str, dict[str, float]] = json.loads(output)
         return result
 
     def _network(self, host: str, task_id: str) -> str:
@@ -108,14 +111,14 @@ class _Bench:
         pid = self._lab.process_ids(host)["fairwayd"]
         return f"/proc/{pid}/root/run/fairway/netns/{task_id}"
 
-    def _within(self, service: str, *arguments: str) -> list[str]:
+    def _peer_command(self, service: str, *arguments: str) -> list[str]:
         program = [sys.executable, "-m", "bench.balance_peer", *arguments]
         return ["nsenter", f"--net={self._networks[service]}", *program]
 
     @contextlib.contextmanager
     def _server(self, service: str, port: int) -> Iterator[None]:
         process = subprocess.Popen(
-            self._within(service, "server", str(port)), stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, cwd=ROOT
+            self._peer_command(service, "server", str(port)), stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, cwd=ROOT
         )
         assert process.stdout is not None
         self._pids.append(process.pid)
@@ -129,21 +132,27 @@ class _Bench:
             process.stdout.close()
 
 
-def _report(found: Found, measures: Sequence[str] = tuple(FIGURES)) -> Report:
+def _report(samples: Found, measures: Sequence[str] = tuple(FIGURES)) -> Report:
     report = Report("balance", f"A connection to a service: its VIP beside the task itself and HAProxy; {RUNS} runs")
-    for place in ("same host", "other host"):
+    for location in ("same host", "other host"):
         for name in measures:
             for figure, unit, more_is_better in FIGURES[name]:
-                ours, direct, proxied = (found.get((place, name, figure, path), []) for path in _ROWS)
-                what = f"{name}, {place}"
-                share = _better(ours, direct, more_is_better)
+                vip_values, direct_values, haproxy_values = (
+                    samples.get((location, name, figure, path), []) for path in _COLUMN_PATHS
+                )
+                label = f"{name}, {location}"
+                share = _advantage(vip_values, direct_values, more_is_better)
                 bar = f"at least {DIRECT_SHARE_MIN:g}" if more_is_better else ""
                 met = share >= DIRECT_SHARE_MIN if bar and share is not None else None
-                report.rows.append(Row(what, unit, ours, "direct", direct, "VIP / direct", share, bar, met))
-                gain = _better(ours, proxied, more_is_better)
+                report.rows.append(
+                    Row(label, unit, vip_values, "direct", direct_values, "VIP / direct", share, bar, met)
+                )
+                gain = _advantage(vip_values, haproxy_values, more_is_better)
                 bar = "above 1" if more_is_better else ""
                 met = gain > 1 if bar and gain is not None else None
-                report.rows.append(Row(what, unit, ours, "haproxy", proxied, "VIP / HAProxy", gain, bar, met))
+                report.rows.append(
+                    Row(label, unit, vip_values, "haproxy", haproxy_values, "VIP / HAProxy", gain, bar, met)
+                )
     report.notes.append(
         "Python programs in the tasks' networks, the same for all; data by sendfile. Above 1: the VIP is better.\n"
         "For latency and connections all programs run on one core.\n"
@@ -152,9 +161,14 @@ def _report(found: Found, measures: Sequence[str] = tuple(FIGURES)) -> Report:
     return report
 
 
-def _better(ours: list[float], theirs: list[float], more_is_better: bool) -> float | None:
-    """Returns the median of the ratios within each run, since the machine's speed drifts between runs."""
-    if len(ours) != len(theirs) or not ours:
-        return quotient(ours, theirs) if more_is_better else quotient(theirs, ours)
-    pairs = zip(ours, theirs, strict=True)
-    return statistics.median(a / b if more_is_better else b / a for a, b in pairs)
+def _advantage(vip_values: list[float], peer_values: list[float], more_is_better: bool) -> float | None:
+    """Returns how many times better the VIP is than the peer.
+
+    It is the median of the ratios within each run, since the machine's speed drifts between runs.
+    """
+    if len(vip_values) != len(peer_values) or not vip_values:
+        return quotient(vip_values, peer_values) if more_is_better else quotient(peer_values, vip_values)
+    pairs = zip(vip_values, peer_values, strict=True)
+    return statistics.median(
+        vip_value / peer_value if more_is_better else peer_value / vip_value for vip_value, peer_value in pairs
+    )

@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Iterator
 
-Place = tuple[str, int]
+Place = tuple[str, int]  # address and port
 TURN_SECONDS = 0.06
 MESSAGE = b"m" * 64
 CHUNK_BYTES = 1 << 20
@@ -25,31 +25,31 @@ CONNECT_SECONDS_MAX = 5.0
 
 def serve(port: int) -> None:
     """Serves until it is killed. Echoes share one thread, and each data stream gets its own for sendfile."""
-    waiting = selectors.EpollSelector()
+    selector = selectors.EpollSelector()
     listener = socket.create_server(("0.0.0.0", port), backlog=4096)
-    waiting.register(listener, selectors.EVENT_READ)
+    selector.register(listener, selectors.EVENT_READ)
     print("ready", flush=True)
     while True:
-        for key, _ in waiting.select():
+        for key, _ in selector.select():
             if key.fileobj is listener:
                 connection, _ = listener.accept()
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                waiting.register(connection, selectors.EVENT_READ)
+                selector.register(connection, selectors.EVENT_READ)
                 continue
             assert isinstance(key.fileobj, socket.socket)
-            _answer(waiting, key.fileobj)
+            _answer(selector, key.fileobj)
 
 
-def _answer(waiting: selectors.BaseSelector, connection: socket.socket) -> None:
+def _answer(selector: selectors.BaseSelector, connection: socket.socket) -> None:
     try:
-        asked = connection.recv(4096)
-        if asked and asked[:1] != b"D":
-            connection.send(asked)
+        request = connection.recv(4096)
+        if request and request[:1] != b"D":
+            connection.send(request)
             return
     except OSError:
-        asked = b""
-    waiting.unregister(connection)
-    if asked:
+        request = b""
+    selector.unregister(connection)
+    if request:
         threading.Thread(target=_stream, args=(connection,), daemon=True).start()
     else:
         connection.close()
@@ -62,65 +62,65 @@ def _stream(connection: socket.socket) -> None:
         while os.sendfile(connection.fileno(), zeros, 0, CHUNK_BYTES):
             pass
     except OSError:
-        pass  # the client has enough
+        pass  # the client has disconnected
     finally:
         os.close(zeros)
         connection.close()
 
 
-def _connect(place: Place) -> socket.socket:
-    connection = socket.create_connection(place, CONNECT_SECONDS_MAX)
+def _connect(endpoint: Place) -> socket.socket:
+    connection = socket.create_connection(endpoint, CONNECT_SECONDS_MAX)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return connection
 
 
-def turns(places: dict[str, Place], seconds: float) -> Iterator[tuple[str, float]]:
-    """Yields each address's name and the end of its turn, until each has had `seconds`."""
+def turns(endpoints: dict[str, Place], seconds: float) -> Iterator[tuple[str, float]]:
+    """Yields the endpoints' names in rotation, each with the end time of its turn, until each has had `seconds`."""
     for _ in range(max(round(seconds / TURN_SECONDS), 1)):
-        for name in places:
+        for name in endpoints:
             yield name, time.perf_counter() + TURN_SECONDS
 
 
-def latency(places: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
+def latency(endpoints: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
     """Measures 64-byte round trips on one connection: the median turn's rate, and the p99 in microseconds."""
-    taken: dict[str, list[float]] = {name: [] for name in places}
-    rates: dict[str, list[float]] = {name: [] for name in places}
-    open_connections = {name: _connect(place) for name, place in places.items()}
-    for name, end in turns(places, seconds):
+    latencies: dict[str, list[float]] = {name: [] for name in endpoints}
+    rates: dict[str, list[float]] = {name: [] for name in endpoints}
+    open_connections = {name: _connect(endpoint) for name, endpoint in endpoints.items()}
+    for name, end in turns(endpoints, seconds):
         connection = open_connections[name]
-        mine = taken[name]
-        before = began = time.perf_counter()
-        count = len(mine)
-        while len(mine) == count or before < end:
+        samples = latencies[name]
+        sent_s = started_s = time.perf_counter()
+        initial_count = len(samples)
+        while len(samples) == initial_count or sent_s < end:
             connection.send(MESSAGE)
             if len(connection.recv(4096)) != len(MESSAGE):
                 raise OSError("the server ended the connection")
-            after = time.perf_counter()
-            mine.append(after - before)
-            before = after
-        rates[name].append((len(mine) - count) / (before - began))
-    found = {}
-    for name, mine in taken.items():
+            received_s = time.perf_counter()
+            samples.append(received_s - sent_s)
+            sent_s = received_s
+        rates[name].append((len(samples) - initial_count) / (sent_s - started_s))
+    results = {}
+    for name, samples in latencies.items():
         open_connections[name].close()
-        mine.sort()
-        found[name] = {"rate": statistics.median(rates[name]), "p99_us": mine[len(mine) * 99 // 100] * 1e6}
-    return found
+        samples.sort()
+        results[name] = {"rate": statistics.median(rates[name]), "p99_us": samples[len(samples) * 99 // 100] * 1e6}
+    return results
 
 
-def throughput(places: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
+def throughput(endpoints: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
     """Measures one stream's throughput in Gbit/s, as the median of the turns."""
     buffer = bytearray(CHUNK_BYTES)
-    rates: dict[str, list[float]] = {name: [] for name in places}
-    streams = {name: _connect(place) for name, place in places.items()}
+    rates: dict[str, list[float]] = {name: [] for name in endpoints}
+    streams = {name: _connect(endpoint) for name, endpoint in endpoints.items()}
     for stream in streams.values():
         stream.send(b"D")
-    for name, end in turns(places, seconds):
+    for name, end in turns(endpoints, seconds):
         stream = streams[name]
         # Skip the data that was buffered during the other turns, which would inflate the rate.
-        warm = time.perf_counter() + (end - time.perf_counter()) / 3
-        while time.perf_counter() < warm:
+        warm_up_end = time.perf_counter() + (end - time.perf_counter()) / 3
+        while time.perf_counter() < warm_up_end:
             stream.recv_into(buffer)
-        began = now = time.perf_counter()
+        started_s = now = time.perf_counter()
         received = 0
         while not received or now < end:
             count = stream.recv_into(buffer)
@@ -128,27 +128,27 @@ def throughput(places: dict[str, Place], seconds: float) -> dict[str, dict[str, 
                 raise OSError("the server ended the stream")
             received += count
             now = time.perf_counter()
-        rates[name].append(received * 8 / (now - began) / 1e9)
+        rates[name].append(received * 8 / (now - started_s) / 1e9)
     for stream in streams.values():
         stream.close()
-    return {name: {"gbit_s": statistics.median(rates[name])} for name in places}
+    return {name: {"gbit_s": statistics.median(rates[name])} for name in endpoints}
 
 
-def connections(places: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
+def connections(endpoints: dict[str, Place], seconds: float) -> dict[str, dict[str, float]]:
     """Measures sequential connections per second, each with one round trip, as the median of the turns."""
-    rates: dict[str, list[float]] = {name: [] for name in places}
-    for name, end in turns(places, seconds):
+    rates: dict[str, list[float]] = {name: [] for name in endpoints}
+    for name, end in turns(endpoints, seconds):
         count = 0
-        began = now = time.perf_counter()
+        started_s = now = time.perf_counter()
         while not count or now < end:
-            with _connect(places[name]) as connection:
+            with _connect(endpoints[name]) as connection:
                 connection.send(MESSAGE)
                 if not connection.recv(4096):
                     raise OSError("the server ended the connection")
             count += 1
             now = time.perf_counter()
-        rates[name].append(count / (now - began))
-    return {name: {"rate": statistics.median(rates[name])} for name in places}
+        rates[name].append(count / (now - started_s))
+    return {name: {"rate": statistics.median(rates[name])} for name in endpoints}
 
 
 MEASURES = {"latency": latency, "throughput": throughput, "connections": connections}
@@ -157,12 +157,12 @@ MEASURES = {"latency": latency, "throughput": throughput, "connections": connect
 def main(arguments: list[str]) -> None:
     if arguments[0] == "server":
         serve(int(arguments[1]))
-    places = {}
-    for word in arguments[2:]:
-        name, _, place = word.partition("=")
-        address, _, port = place.rpartition(":")
-        places[name] = (address, int(port))
-    print(json.dumps(MEASURES[arguments[0]](places, float(arguments[1]))))
+    endpoints = {}
+    for argument in arguments[2:]:
+        name, _, endpoint = argument.partition("=")
+        address, _, port = endpoint.rpartition(":")
+        endpoints[name] = (address, int(port))
+    print(json.dumps(MEASURES[arguments[0]](endpoints, float(arguments[1]))))
 
 
 if __name__ == "__main__":

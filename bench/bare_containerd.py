@@ -51,7 +51,7 @@ class BareContainerd:
     def __init__(self, root: RootFilesystem) -> None:
         self._root = root
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-ctrd-", dir="/var/tmp"))
-        self._running = ExitStack()
+        self._exit_stack = ExitStack()
         self._numbers = itertools.count()
         self._options = AnyMessage(
             type_url="containerd.runc.v1.Options",
@@ -77,15 +77,15 @@ class BareContainerd:
         ids = [f"c{next(self._numbers)}" for _ in range(count)]
         try:
             with ThreadPoolExecutor(at_a_time) as callers:
-                began = time.monotonic()
-                list(callers.map(lambda identity: self._run(identity, command), ids))
-                return time.monotonic() - began
+                started_s = time.monotonic()
+                list(callers.map(lambda container_id: self._run(container_id, command), ids))
+                return time.monotonic() - started_s
         finally:
             with ThreadPoolExecutor(REMOVED_AT_ONCE) as callers:
                 list(callers.map(self._remove, ids))
 
     def _start(self) -> None:
-        socket = self._running.enter_context(containerd(self._folder))
+        socket = self._exit_stack.enter_context(containerd(self._folder))
         image = self._folder / "image.tar"
         image.write_bytes(archive(ImageSettings("bench:1", ("sh",), architecture=ARCHITECTURE), self._root))
         output_of(["ctr", "-a", str(socket), "-n", NAMESPACE, "image", "import", str(image)], "ctr image import")
@@ -98,40 +98,40 @@ class BareContainerd:
             response_deserializer=api.ListSnapshotsResponse.FromString,
         )
         replies = call(filters, metadata=_METADATA, timeout=CALL_SECONDS_MAX)
-        (self._top,) = [info.name for reply in replies for info in reply.info]  # the image has one layer
+        (self._image_snapshot,) = [info.name for reply in replies for info in reply.info]  # the image has one layer
 
-    def _run(self, identity: str, command: list[str]) -> None:
-        spec = json.dumps(self._spec(identity, command)).encode()
+    def _run(self, container_id: str, command: list[str]) -> None:
+        spec = json.dumps(self._spec(container_id, command)).encode()
         container = api.Container(
-            id=identity,
+            id=container_id,
             image="bench:1",
             runtime=api.ContainerRuntime(name=RUNTIME_NAME, options=self._options),
             spec=AnyMessage(type_url=SPEC_TYPE, value=spec),
             snapshotter=SNAPSHOTTER,
-            snapshot_key=identity,
+            snapshot_key=container_id,
         )
         self._call("containers.v1.Containers/Create", api.CreateContainerRequest(container=container))
-        prepare = api.PrepareSnapshotRequest(snapshotter=SNAPSHOTTER, key=identity, parent=self._top)
+        prepare = api.PrepareSnapshotRequest(snapshotter=SNAPSHOTTER, key=container_id, parent=self._image_snapshot)
         mounts = self._call("snapshots.v1.Snapshots/Prepare", prepare, api.MountsResponse).mounts
-        task = api.CreateTaskRequest(container_id=identity, rootfs=mounts, options=self._options)
+        task = api.CreateTaskRequest(container_id=container_id, rootfs=mounts, options=self._options)
         self._call("tasks.v1.Tasks/Create", task)
-        self._call("tasks.v1.Tasks/Start", api.StartRequest(container_id=identity))
+        self._call("tasks.v1.Tasks/Start", api.StartRequest(container_id=container_id))
 
-    def _remove(self, identity: str) -> None:
+    def _remove(self, container_id: str) -> None:
         with suppress(grpc.RpcError):  # it may never have been created
-            self._call("tasks.v1.Tasks/Kill", api.KillRequest(container_id=identity, signal=9))
-            self._call("tasks.v1.Tasks/Wait", api.WaitRequest(container_id=identity))
-            self._call("tasks.v1.Tasks/Delete", api.DeleteTaskRequest(container_id=identity))
+            self._call("tasks.v1.Tasks/Kill", api.KillRequest(container_id=container_id, signal=9))
+            self._call("tasks.v1.Tasks/Wait", api.WaitRequest(container_id=container_id))
+            self._call("tasks.v1.Tasks/Delete", api.DeleteTaskRequest(container_id=container_id))
         with suppress(grpc.RpcError):
-            self._call("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=identity))
+            self._call("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=container_id))
         with suppress(grpc.RpcError):
-            request = api.SnapshotKeyRequest(snapshotter=SNAPSHOTTER, key=identity)
+            request = api.SnapshotKeyRequest(snapshotter=SNAPSHOTTER, key=container_id)
             self._call("snapshots.v1.Snapshots/Remove", request)
 
-    def _spec(self, identity: str, command: list[str]) -> dict[str, Any]:
-        wanted = objects.ContainerSpec()
-        wanted.command.values.extend(command)
-        request = ContainerRequest(identity, "", wanted, objects.Resources())
+    def _spec(self, container_id: str, command: list[str]) -> dict[str, Any]:
+        container_spec = objects.ContainerSpec()
+        container_spec.command.values.extend(command)
+        request = ContainerRequest(container_id, "", container_spec, objects.Resources())
         facts = oci_spec.HostFacts(
             ARCHITECTURE, cgroup.detect(), f"/{self._folder.name}", ulimits_max=self._ulimits_max
         )
@@ -147,11 +147,11 @@ class BareContainerd:
         return reply
 
     def _stop(self) -> None:
-        self._running.close()
-        left = cgroups.remove(f"/{self._folder.name}")  # kills the remaining containers, and so their shims
+        self._exit_stack.close()
+        leftover_cgroups = cgroups.remove(f"/{self._folder.name}")  # kills the remaining containers, and so their shims
         shutil.rmtree(self._folder, ignore_errors=True)
-        if left:
-            raise LabError(f"these control groups could not be removed: {', '.join(left)}")
+        if leftover_cgroups:
+            raise LabError(f"these control groups could not be removed: {', '.join(leftover_cgroups)}")
 
 
 _METADATA = (("containerd-namespace", NAMESPACE),)

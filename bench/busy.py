@@ -26,12 +26,12 @@ from lab.layout import LabError
 APP = "busy"
 TASK_COUNT = sized(50, 2)
 CHECK_EVERY_SECONDS = sized(5, 1)
-WATCH_SECONDS = 2.0 * CHECK_EVERY_SECONDS  # whole rounds of checks
+WATCH_SECONDS = 2.0 * CHECK_EVERY_SECONDS  # a whole number of health check intervals
 SETTLE_SECONDS = 2.0
 HEALTHY_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.5
 LINE = "GET /orders/12345 200 1532 bytes in 12 ms for 203.0.113.7 by a client of the shop"
-# moment -> (lines that a task writes at once, seconds until the next)
+# Maps each load level to (lines that a task writes per burst, seconds between bursts).
 MOMENTS = {"idle": (1, sized(5.0, 0.1)), "under load": (10, 0.1)}
 
 
@@ -39,23 +39,23 @@ MOMENTS = {"idle": (1, sized(5.0, 0.1)), "under load": (10, 0.1)}
 class Cost:
     """Holds one side's cost under one kind of load."""
 
-    percent: float  # of one core, for the daemon and containerd
-    mb: float
+    percent: float  # CPU of the daemon and containerd, in percent of one core
+    mb: float  # their memory (PSS)
     percent_with_shims: float
     mb_with_shims: float
-    lines_per_second: float  # that reached the log files
+    lines_per_second: float  # lines that reached the log files
 
 
 def measure(sides: Sequence[str]) -> Report:
     """Measures one side after the other, on a fresh host for each kind of load."""
     costs: dict[tuple[str, str], Cost] = {}
-    for moment, (lines, pause_seconds) in MOMENTS.items():
+    for load_level, (lines, pause_seconds) in MOMENTS.items():
         # `read -t` waits without starting a process.
         script = f"sleep 1000000 | while :; do {f'echo {LINE}; ' * lines} read -t {pause_seconds} _; done"
-        for name, side in (("fairway", _fairway), ("swarm", _swarm)):
+        for name, measure_side in (("fairway", _fairway), ("swarm", _swarm)):
             if name in sides:
-                costs[name, moment] = side(["sh", "-c", script])
-                print(f"{name} {moment}: {costs[name, moment]}", file=sys.stderr, flush=True)
+                costs[name, load_level] = measure_side(["sh", "-c", script])
+                print(f"{name} {load_level}: {costs[name, load_level]}", file=sys.stderr, flush=True)
     return _report(costs)
 
 
@@ -87,35 +87,37 @@ def _watch(
 
     wait(lambda: healthy_count() == TASK_COUNT, f"the tasks of {daemon} are healthy", HEALTHY_SECONDS_MAX, POLL_SECONDS)
     time.sleep(SETTLE_SECONDS)
-    found = pids()
-    daemons = [*found[daemon], *found["containerd"]]
-    with_shims = [*daemons, *found["shims"]]
-    began = time.monotonic()
-    before = line_count()
+    pids_by_name = pids()
+    daemons = [*pids_by_name[daemon], *pids_by_name["containerd"]]
+    with_shims = [*daemons, *pids_by_name["shims"]]
+    started_s = time.monotonic()
+    initial_lines = line_count()
     percent, percent_with_shims = cpu_percent([daemons, with_shims], WATCH_SECONDS)
-    taken = time.monotonic() - began
-    written = line_count() - before
-    cost = Cost(percent, pss_mb(daemons), percent_with_shims, pss_mb(with_shims), written / taken)
-    if not written or healthy_count() != TASK_COUNT:
+    elapsed_s = time.monotonic() - started_s
+    written_lines = line_count() - initial_lines
+    cost = Cost(percent, pss_mb(daemons), percent_with_shims, pss_mb(with_shims), written_lines / elapsed_s)
+    if not written_lines or healthy_count() != TASK_COUNT:
         raise LabError(f"the tasks of {daemon} wrote nothing or did not stay healthy")
     return cost
 
 
 def _report(costs: Mapping[tuple[str, str], Cost]) -> Report:
     report = Report("busy", f"{TASK_COUNT} tasks with logs and a health check every {CHECK_EVERY_SECONDS} s")
-    for moment in MOMENTS:
-        for what, unit, field, bar in (
+    for load_level in MOMENTS:
+        for subject, unit, field, bar in (
             ("daemon and containerd", "% of a core", "percent", "below Docker's"),
             ("daemon and containerd", "MB PSS", "mb", "below Docker's"),
             ("with the shims", "% of a core", "percent_with_shims", ""),
             ("with the shims", "MB PSS", "mb_with_shims", ""),
             ("logged", "lines/s", "lines_per_second", ""),
         ):
-            both = (costs.get((side, moment)) for side in ("fairway", "swarm"))
-            ours, theirs = ([getattr(cost, field)] if cost else [] for cost in both)
-            met = ours[0] < theirs[0] if bar and ours and theirs else None
-            label = f"{TASK_COUNT} tasks {moment}, {what}"
-            ratio = quotient(theirs, ours)
-            report.rows.append(Row(label, unit, ours, "docker", theirs, "docker / fairway", ratio, bar, met))
+            side_costs = (costs.get((side, load_level)) for side in ("fairway", "swarm"))
+            fairway_values, docker_values = ([getattr(cost, field)] if cost else [] for cost in side_costs)
+            met = fairway_values[0] < docker_values[0] if bar and fairway_values and docker_values else None
+            label = f"{TASK_COUNT} tasks {load_level}, {subject}"
+            ratio = quotient(docker_values, fairway_values)
+            report.rows.append(
+                Row(label, unit, fairway_values, "docker", docker_values, "docker / fairway", ratio, bar, met)
+            )
     report.notes.append("Docker: dockerd and its containerd, a service of a swarm of one node, json-file logs.")
     return report

@@ -11,10 +11,10 @@ from typing import TypeVar
 from bench.process_cost import cpu_seconds
 from bench.size import sized
 
-FOREIGN_SHARE_CALM = 0.05  # of all processors; below it a round counts as undisturbed
-ROUNDS_FACTOR_MAX = sized(3, 1)  # rounds tried at most, per round wanted
+FOREIGN_SHARE_CALM = 0.05  # a round is undisturbed if other processes use less than this share of all CPUs
+ROUNDS_FACTOR_MAX = sized(3, 1)  # at most this many rounds are run for each round that is needed
 
-QUIET_SHARE_MAX = 0.1  # of all processors
+QUIET_SHARE_MAX = 0.1  # the machine is idle if less than this share of all CPUs is busy
 QUIET_WINDOW_SECONDS = 0.5
 QUIET_WAIT_SECONDS_MAX = sized(15.0, 0.0)
 
@@ -22,9 +22,12 @@ T = TypeVar("T")
 
 
 def wait_quiet() -> None:
-    """Waits for the machine to be idle, so that one side's cleanup misses the other's turn. Gives up eventually."""
+    """Waits until the machine is idle, so that one side's cleanup does not slow down the next side.
+
+    Gives up after QUIET_WAIT_SECONDS_MAX.
+    """
     if not QUIET_WAIT_SECONDS_MAX:
-        return  # a sync would stall the tests that run beside a tiny run
+        return  # in a smoke test, other tests run in parallel, and a sync would stall them
     os.sync()
     deadline = time.monotonic() + QUIET_WAIT_SECONDS_MAX
     while time.monotonic() < deadline:
@@ -40,17 +43,17 @@ def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]
     Returns the results of the calmest rounds, and the median share of the machine that other processes used in them.
     `pids` lists the measured processes besides this one.
     """
-    found: list[tuple[float, int, T]] = []
+    samples: list[tuple[float, int, T]] = []
     for number in range(rounds * ROUNDS_FACTOR_MAX):
-        before = _foreign_seconds(pids())
-        began = time.monotonic()
+        foreign_before_s = _foreign_seconds(pids())
+        started_s = time.monotonic()
         result = run()
-        capacity = (time.monotonic() - began) * (os.cpu_count() or 1)
-        found.append((max(_foreign_seconds(pids()) - before, 0.0) / capacity, number, result))
-        if sum(share < FOREIGN_SHARE_CALM for share, _, _ in found) >= rounds:
+        capacity = (time.monotonic() - started_s) * (os.cpu_count() or 1)
+        samples.append((max(_foreign_seconds(pids()) - foreign_before_s, 0.0) / capacity, number, result))
+        if sum(share < FOREIGN_SHARE_CALM for share, _, _ in samples) >= rounds:
             break
-    kept = sorted(found, key=lambda item: item[:2])[:rounds]
-    return [result for _, _, result in kept], kept[len(kept) // 2][0]
+    calmest_samples = sorted(samples, key=lambda item: item[:2])[:rounds]
+    return [result for _, _, result in calmest_samples], calmest_samples[len(calmest_samples) // 2][0]
 
 
 def _foreign_seconds(pids: Sequence[int]) -> float:

@@ -24,10 +24,10 @@ RUNS = sized(31, 1)
 TASK_COUNT = sized(10, 1)
 RATIO_MAX = 1.3
 IMPORTS = "import grpc, google.protobuf.empty_pb2"  # the smallest generated module loads protobuf
-_IMPORTS = "imports"
-_SOCKET = "by the socket"
-_CONTEXT = "by a context, with TLS"
-_DOCKER = "docker ps"
+_IMPORTS_LABEL = "imports"
+_SOCKET_LABEL = "by the socket"
+_CONTEXT_LABEL = "by a context, with TLS"
+_DOCKER_LABEL = "docker ps"
 
 
 def measure(sides: Sequence[str]) -> Report:
@@ -42,28 +42,45 @@ def measure(sides: Sequence[str]) -> Report:
         def on_client(*command: str) -> Callable[[], str]:
             return partial(output_of, side.lab.command_in(client, command), command[0], environment)
 
-        (exported := Path(folder, "exported")).write_text(side.fairway("context", "create", "bench", "--export"))
+        exported = Path(folder, "exported")
+        exported.write_text(side.fairway("context", "create", "bench", "--export"))
         on_client(fairway, "context", "import", str(exported))()
         _start_tasks(side)
         commands = {
-            _IMPORTS: on_client(sys.executable, "-c", IMPORTS),
-            _SOCKET: on_client(fairway, "--socket", str(side.lab.socket("host-1")), "ps"),
-            _CONTEXT: on_client(fairway, "--context", "bench", "ps"),
+            _IMPORTS_LABEL: on_client(sys.executable, "-c", IMPORTS),
+            _SOCKET_LABEL: on_client(fairway, "--socket", str(side.lab.socket("host-1")), "ps"),
+            _CONTEXT_LABEL: on_client(fairway, "--context", "bench", "ps"),
         }
         if "swarm" in sides:
             swarm = stack.enter_context(Swarm(base_root()))
             _start_tasks(swarm)
-            commands[_DOCKER] = partial(swarm.docker, "ps")
-        rounds = [{name: _milliseconds(command) for name, command in commands.items()} for _ in range(RUNS + 1)][1:]
+            commands[_DOCKER_LABEL] = partial(swarm.docker, "ps")
+        rounds = [{name: _time_ms(command) for name, command in commands.items()} for _ in range(RUNS + 1)][1:]
 
-    def row(own: str, peer: str, bar: str = "") -> Row:
-        ours, theirs = ([timings[name] for timings in rounds if name in timings] for name in (own, peer))
-        ratio = quotient(ours, theirs)
+    def row(variant: str, peer: str, bar: str = "") -> Row:
+        fairway_values, peer_values = (
+            [timings[name] for timings in rounds if name in timings] for name in (variant, peer)
+        )
+        ratio = quotient(fairway_values, peer_values)
         met = ratio <= RATIO_MAX if bar and ratio else None
-        return Row(f"fairway ps, {own}", "ms", ours, peer, theirs, "Fairway's time / the peer's", ratio, bar, met)
+        return Row(
+            f"fairway ps, {variant}",
+            "ms",
+            fairway_values,
+            peer,
+            peer_values,
+            "Fairway's time / the peer's",
+            ratio,
+            bar,
+            met,
+        )
 
     bar = f"at most {RATIO_MAX}"
-    rows = [row(_SOCKET, _IMPORTS, bar), row(_CONTEXT, _IMPORTS, bar), row(_SOCKET, _DOCKER)]
+    rows = [
+        row(_SOCKET_LABEL, _IMPORTS_LABEL, bar),
+        row(_CONTEXT_LABEL, _IMPORTS_LABEL, bar),
+        row(_SOCKET_LABEL, _DOCKER_LABEL),
+    ]
     return Report(
         "cli", f"Listing {TASK_COUNT} tasks; medians of {RUNS} runs", rows, [f"imports: python -c '{IMPORTS}'"]
     )
@@ -74,7 +91,7 @@ def _start_tasks(side: FairwaySide | Swarm) -> None:
     wait(lambda: side.running_count("app") == TASK_COUNT, "the tasks run", RUNNING_SECONDS_MAX)
 
 
-def _milliseconds(command: Callable[[], str]) -> float:
-    began_s = time.perf_counter()
+def _time_ms(command: Callable[[], str]) -> float:
+    started_s = time.perf_counter()
     command()
-    return (time.perf_counter() - began_s) * 1000
+    return (time.perf_counter() - started_s) * 1000

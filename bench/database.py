@@ -32,14 +32,14 @@ BARE_PORT = 5433
 
 def measure(_sides: Sequence[str]) -> Report:
     """Runs the benchmark, which takes about ten minutes."""
-    from tests.volumes.postgres_ha import Shop, four_hosts  # it loads pytest, which the other benchmarks do not need
+    from tests.volumes.postgres_ha import Shop, four_hosts  # imported late: it loads pytest
 
     report = Report("database", "PostgreSQL with Patroni in strict synchronous mode: medians and ranges")
     with tempfile.TemporaryDirectory() as folder, four_hosts(Path(folder), disk_bytes=0) as cluster:
         shop = Shop(cluster)
         shop.deploy()
-        for part in (_interruptions, _throughput):
-            for row in part(shop):
+        for measure_rows in (_interruptions, _throughput):
+            for row in measure_rows(shop):
                 print(f"{row.what}: {row.fairway} {row.unit}", file=sys.stderr, flush=True)
                 report.rows.append(row)
     report.notes.append(
@@ -79,7 +79,10 @@ def _throughput(shop: Shop) -> Iterator[Row]:
 
 @contextlib.contextmanager
 def _bare_database(shop: Shop) -> Iterator[Client]:
-    """Yields a client of the primary. The members share the app's etcd, which no commit waits for."""
+    """Starts Patroni directly on the hosts, and yields a client of its primary.
+
+    The members share the app's etcd. That does not affect the result, since commits do not wait for etcd.
+    """
     from tests.volumes.postgres_ha import CLIENT_HOST, HOSTS, PATRONI, WAIT_SECONDS_MAX, InTask, entering
 
     cluster = shop.cluster
@@ -94,8 +97,10 @@ def _bare_database(shop: Shop) -> Iterator[Client]:
             member = lab.popen(host, command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             stack.callback(member.wait)
             stack.callback(lab.run_in, host, ["pkill", "-f", "patroni /etc/patroni.yml$"], check=False)
-        streams = "create table if not exists confirmed (); select count(*) from pg_stat_replication"
-        cluster.wait(lambda: client.query(streams) == "2", "the bare database has two standbys", WAIT_SECONDS_MAX)
+        standby_count_query = "create table if not exists confirmed (); select count(*) from pg_stat_replication"
+        cluster.wait(
+            lambda: client.query(standby_count_query) == "2", "the bare database has two standbys", WAIT_SECONDS_MAX
+        )
         yield client
 
 
@@ -113,6 +118,6 @@ def _bare_variables(host: str, address: str, etcd_address: str) -> list[str]:
         "SUPERUSER_PASSWORD": "bare",
         "REPLICATION_PASSWORD": "bare",
     }
-    others = ["PATH=/usr/lib/postgresql/17/bin:/usr/local/bin:/usr/bin", "LANG=C.UTF-8", f"PGPORT={BARE_PORT}"]
-    others += ["DB_APP_PASSWORD=bare", "PGBACKREST_PG1_PATH=/var/lib/postgresql/bare"]
-    return [*(f"PATRONI_{name}={value}" for name, value in patroni.items()), *others]
+    other_variables = ["PATH=/usr/lib/postgresql/17/bin:/usr/local/bin:/usr/bin", "LANG=C.UTF-8", f"PGPORT={BARE_PORT}"]
+    other_variables += ["DB_APP_PASSWORD=bare", "PGBACKREST_PG1_PATH=/var/lib/postgresql/bare"]
+    return [*(f"PATRONI_{name}={value}" for name, value in patroni.items()), *other_variables]

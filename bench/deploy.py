@@ -19,7 +19,7 @@ from lab.images import base_root
 from lab.layout import LabError
 
 COUNTS = sized((1, 10, 50), (1, 2))
-BAR_AT = COUNTS[-1]  # tasks, beside runc
+BAR_AT = COUNTS[-1]  # the task count at which the comparison with runc has a bar
 RUNC = "runc run -d, 4 at a time"
 CRUN = "crun"
 COMMAND = ["sleep", "1000000"]
@@ -27,7 +27,7 @@ RUNS = sized(3, 1)
 RUNNING_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.1
 SWARM_RATIOS_MIN = {1: 1.0, 10: 2.0, BAR_AT: 2.2}  # Swarm's time / Fairway's, by the number of tasks
-LIMIT_SHARE_MIN = 0.22  # Fairway's rate / the limit's
+LIMIT_SHARE_MIN = 0.22  # Fairway's start rate / that of bare runc, which is the upper limit
 
 
 class Orchestrator(Protocol):
@@ -57,18 +57,18 @@ class WithCrun:
 def time_one(side: Orchestrator, name: str, count: int) -> tuple[float, float]:
     """Returns the seconds until `count` tasks run, from the command's return and from its start."""
     wait_quiet()
-    started = time.monotonic()
+    started_s = time.monotonic()
     side.create(name, count, COMMAND)
-    returned = time.monotonic()
+    returned_s = time.monotonic()
     try:
         while side.running_count(name) < count:
-            if time.monotonic() - returned > RUNNING_SECONDS_MAX:
+            if time.monotonic() - returned_s > RUNNING_SECONDS_MAX:
                 raise LabError(f"{count} tasks did not all run within {RUNNING_SECONDS_MAX:.0f} s")
             time.sleep(POLL_SECONDS)
         now = time.monotonic()
     finally:
         side.remove(name)
-    return now - returned, now - started
+    return now - returned_s, now - started_s
 
 
 def measure(sides: Sequence[str], counts: Sequence[int] = COUNTS) -> Report:
@@ -87,10 +87,10 @@ def measure(sides: Sequence[str], counts: Sequence[int] = COUNTS) -> Report:
         for run in range(RUNS):
             for count in counts:
                 for side_name, side in orchestrators.items():
-                    returned, started = time_one(side, f"{side_name}-n{count}r{run}", count)
-                    since_return.setdefault((side_name, count), []).append(returned)
-                    since_start.setdefault((side_name, count), []).append(started)
-                    _progress(f"run {run + 1} of {RUNS}: {side_name}, {count} tasks: {returned:.2f} s")
+                    since_return_s, since_start_s = time_one(side, f"{side_name}-n{count}r{run}", count)
+                    since_return.setdefault((side_name, count), []).append(since_return_s)
+                    since_start.setdefault((side_name, count), []).append(since_start_s)
+                    _progress(f"run {run + 1} of {RUNS}: {side_name}, {count} tasks: {since_return_s:.2f} s")
                 if "runc" in sides:
                     wait_quiet()
                     seconds = runc_limit.start_seconds(root, count, COMMAND)
@@ -108,33 +108,56 @@ def _report(
 ) -> Report:
     report = Report("deploy", f"From `deploy` returning to N tasks running, one host, medians of {RUNS} runs")
     for count in COUNTS:
-        ours = since_return.get(("fairway", count), [])
-        swarm = since_return.get(("swarm", count), [])
-        ratio = quotient(swarm, ours)
-        bar = f"at least {SWARM_RATIOS_MIN[count]:g}" if ours and count in SWARM_RATIOS_MIN else ""
+        fairway_values = since_return.get(("fairway", count), [])
+        swarm_values = since_return.get(("swarm", count), [])
+        ratio = quotient(swarm_values, fairway_values)
+        bar = f"at least {SWARM_RATIOS_MIN[count]:g}" if fairway_values and count in SWARM_RATIOS_MIN else ""
         met = ratio >= SWARM_RATIOS_MIN[count] if bar and ratio is not None else None
-        what = f"{count} running, since the command returned"
-        report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))
-        ours = since_start.get(("fairway", count), [])
-        swarm = since_start.get(("swarm", count), [])
-        what = f"{count} running, since the command was started"
-        report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", quotient(swarm, ours)))
+        title = f"{count} running, since the command returned"
+        report.rows.append(Row(title, "s", fairway_values, "swarm", swarm_values, "swarm / fairway", ratio, bar, met))
+        fairway_values = since_start.get(("fairway", count), [])
+        swarm_values = since_start.get(("swarm", count), [])
+        title = f"{count} running, since the command was started"
+        report.rows.append(
+            Row(
+                title,
+                "s",
+                fairway_values,
+                "swarm",
+                swarm_values,
+                "swarm / fairway",
+                quotient(swarm_values, fairway_values),
+            )
+        )
     for count in COUNTS[1:]:
-        limit = [count / seconds for seconds in since_return.get(("runc", count), []) if seconds]
+        runc_rates = [count / seconds for seconds in since_return.get(("runc", count), []) if seconds]
         for times, label in ((since_return, "since the command returned"), (since_start, "the command included")):
-            ours = [count / seconds for seconds in times.get(("fairway", count), []) if seconds]
-            ratio = quotient(ours, limit)
+            fairway_values = [count / seconds for seconds in times.get(("fairway", count), []) if seconds]
+            ratio = quotient(fairway_values, runc_rates)
             bar = f"at least {LIMIT_SHARE_MIN:g}" if count == BAR_AT and times is since_return else ""
             met = ratio >= LIMIT_SHARE_MIN if bar and ratio is not None else None
-            name = "fairway / runc"
-            report.rows.append(Row(f"{count} tasks, {label}", "tasks/s", ours, RUNC, limit, name, ratio, bar, met))
-    if ours := since_return.get((CRUN, BAR_AT), []):
+            ratio_name = "fairway / runc"
+            report.rows.append(
+                Row(f"{count} tasks, {label}", "tasks/s", fairway_values, RUNC, runc_rates, ratio_name, ratio, bar, met)
+            )
+    if fairway_values := since_return.get((CRUN, BAR_AT), []):
         for peer, ratio_min in (("swarm", SWARM_RATIOS_MIN[BAR_AT]), ("runc", LIMIT_SHARE_MIN)):
-            ratio = quotient(theirs := since_return.get((peer, BAR_AT), []), ours)
-            what = f"{BAR_AT} running with crun"
+            peer_values = since_return.get((peer, BAR_AT), [])
+            ratio = quotient(peer_values, fairway_values)
+            title = f"{BAR_AT} running with crun"
             met = None if ratio is None else ratio >= ratio_min
             report.rows.append(
-                Row(what, "s", ours, peer, theirs, f"{peer} / fairway", ratio, f"at least {ratio_min:g}", met)
+                Row(
+                    title,
+                    "s",
+                    fairway_values,
+                    peer,
+                    peer_values,
+                    f"{peer} / fairway",
+                    ratio,
+                    f"at least {ratio_min:g}",
+                    met,
+                )
             )
     report.notes.append(
         "Swarm: Debian's docker.io, single node, --no-resolve-image, offline images, no published ports, tasks on\n"

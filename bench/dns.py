@@ -28,9 +28,9 @@ PEERS = ("dnsmasq", "unbound")
 ROUNDS = sized(3, 1)
 SECONDS = sized(4, 1)
 UNDER_WAY = 10  # queries in flight per client
-RATE = 4000  # per second, for all clients together
+RATE = 4000  # queries per second of all clients together, in the fixed-rate run
 CLIENT_SECONDS_MAX = 60.0
-DNSMASQ_SHARE_MIN = 1.0  # of its rate
+DNSMASQ_SHARE_MIN = 1.0  # Fairway's query rate / dnsmasq's
 LOST_SHARE_MAX = 0.01
 
 
@@ -39,57 +39,59 @@ class Results:
     """Holds one side's results, with a value for each round."""
 
     rate: list[float] = field(default_factory=list)
-    cost_us: list[float] = field(default_factory=list)  # of the server's CPU, for each query
+    cost_us: list[float] = field(default_factory=list)  # the server's CPU time per query
     p99_ms: list[float] = field(default_factory=list)
     p50_ms: list[float] = field(default_factory=list)
-    late_ms: list[float] = field(default_factory=list)
+    late_ms: list[float] = field(default_factory=list)  # worst wake-up delays of another thread in Fairway's server
 
 
 @dataclass(frozen=True)
 class Load:
+    """Holds the combined result of one run of all dnsperf clients."""
+
     queries: int
     rate: float
     lost: int
-    latencies_ms: list[float]  # of one client
+    latencies_ms: list[float]  # measured by the first client only
 
 
 def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
     """Alternates the sides, so that other load on the machine affects all of them."""
-    found = {side: Results() for side in ("fairway", *PEERS)}
+    results = {side: Results() for side in ("fairway", *PEERS)}
     with tempfile.TemporaryDirectory(prefix="fairway-dns-") as folder, closing(Wire()) as wire:
         questions = Path(folder) / "questions"
         questions.write_text("".join(f"{name} {kind}\n" for name, kind in names.questions()))
         for _ in range(ROUNDS):
-            for side in found:
+            for side in results:
                 if side not in sides:
                     continue
                 with running(side, wire) as server:
-                    _one_round(found[side], server, wire, questions, seconds)
-    return _report(found)
+                    _run_round(results[side], server, wire, questions, seconds)
+    return _report(results)
 
 
-def _one_round(found: Results, server: Server, wire: Wire, questions: Path, seconds: int) -> None:
-    _ask(wire, questions, [sized("-n1", "-l1"), f"-Q{2 * RATE // len(CLIENTS)}"])  # fills the server's caches
-    before = server.cpu_seconds()
-    server.lateness_ms()
-    load = _ask(wire, questions, f"-l{seconds} -q{UNDER_WAY}".split())
+def _run_round(results: Results, server: Server, wire: Wire, questions: Path, seconds: int) -> None:
+    _run_clients(wire, questions, [sized("-n1", "-l1"), f"-Q{2 * RATE // len(CLIENTS)}"])  # fills the server's caches
+    cpu_before_s = server.cpu_seconds()
+    server.lateness_ms()  # discards the delays logged so far
+    load = _run_clients(wire, questions, f"-l{seconds} -q{UNDER_WAY}".split())
     if load.lost > load.queries * LOST_SHARE_MAX:
         raise LabError(f"{load.lost} of {load.queries} queries got no answer; is something else using this machine?")
-    found.rate.append(load.rate)
-    found.cost_us.append((server.cpu_seconds() - before) / load.queries * 1e6)
-    found.late_ms += server.lateness_ms()
-    load = _ask(wire, questions, f"-l{seconds} -q{UNDER_WAY} -Q{RATE // len(CLIENTS)}".split())
+    results.rate.append(load.rate)
+    results.cost_us.append((server.cpu_seconds() - cpu_before_s) / load.queries * 1e6)
+    results.late_ms += server.lateness_ms()
+    load = _run_clients(wire, questions, f"-l{seconds} -q{UNDER_WAY} -Q{RATE // len(CLIENTS)}".split())
     latencies = sorted(load.latencies_ms)
-    found.p50_ms.append(latencies[len(latencies) // 2])
-    found.p99_ms.append(latencies[len(latencies) * 99 // 100])
+    results.p50_ms.append(latencies[len(latencies) // 2])
+    results.p99_ms.append(latencies[len(latencies) * 99 // 100])
 
 
-def _ask(wire: Wire, questions: Path, options: list[str]) -> Load:
+def _run_clients(wire: Wire, questions: Path, options: list[str]) -> Load:
     """Runs all clients at once. The first also reports the latency of each query."""
     tree = debian_packages.unpack_packages("dnsperf", ["dnsperf"])
     environment = dict(os.environ, LD_LIBRARY_PATH=libraries_of(tree))
     program = [str(tree / "usr/bin/dnsperf"), "-s", GATEWAY_ADDRESS, "-d", str(questions), "-c1", "-T1", *options]
-    texts = []
+    outputs = []
     with ExitStack() as stack:
         clients: list[tuple[subprocess.Popen[bytes], IO[str]]] = []
         for address in CLIENTS:
@@ -98,40 +100,42 @@ def _ask(wire: Wire, questions: Path, options: list[str]) -> Load:
             client = subprocess.Popen(arguments, env=environment, stdout=output, stderr=subprocess.STDOUT)
             stack.callback(client.kill)
             clients.append((client, output))
-        for client, said in clients:
+        for client, output_file in clients:
             client.wait(CLIENT_SECONDS_MAX)
-            said.seek(0)
-            texts.append(said.read())
+            output_file.seek(0)
+            outputs.append(output_file.read())
             if client.returncode != 0:
-                raise LabError(f"dnsperf: {texts[-1][-500:]}")
-    latencies = [float(line.split()[-1]) * 1000 for line in texts[0].splitlines() if line.startswith(("> NO", "> NX"))]
+                raise LabError(f"dnsperf: {outputs[-1][-500:]}")
+    latencies = [
+        float(line.split()[-1]) * 1000 for line in outputs[0].splitlines() if line.startswith(("> NO", "> NX"))
+    ]
     return Load(
-        int(sum(_number(text, "Queries completed:") for text in texts)),
-        sum(_number(text, "Queries per second:") for text in texts),
-        int(sum(_number(text, "Queries lost:") for text in texts)),
+        int(sum(_parse_figure(text, "Queries completed:") for text in outputs)),
+        sum(_parse_figure(text, "Queries per second:") for text in outputs),
+        int(sum(_parse_figure(text, "Queries lost:") for text in outputs)),
         latencies,
     )
 
 
-def _number(text: str, label: str) -> float:
+def _parse_figure(text: str, label: str) -> float:
     (line,) = (line for line in text.splitlines() if label in line)
     return float(line.partition(label)[2].split()[0])
 
 
-def _report(found: dict[str, Results]) -> Report:
+def _report(results: dict[str, Results]) -> Report:
     report = Report("dns", "Local names: queries a second and latency")
-    ours = found["fairway"]
+    fairway_results = results["fairway"]
     for peer in PEERS:
-        theirs = found[peer]
-        share = quotient(ours.rate, theirs.rate)
+        peer_results = results[peer]
+        share = quotient(fairway_results.rate, peer_results.rate)
         bar = f"at least {DNSMASQ_SHARE_MIN:g}" if peer == "dnsmasq" else ""
         report.rows += [
             Row(
                 f"{len(CLIENTS)} clients, as fast as answers come",
                 "queries/s",
-                ours.rate,
+                fairway_results.rate,
                 peer,
-                theirs.rate,
+                peer_results.rate,
                 f"Fairway's / {peer}'s",
                 share,
                 bar,
@@ -140,34 +144,36 @@ def _report(found: dict[str, Results]) -> Report:
             Row(
                 "the server's CPU for each query",
                 "us",
-                ours.cost_us,
+                fairway_results.cost_us,
                 peer,
-                theirs.cost_us,
+                peer_results.cost_us,
                 f"{peer}'s / Fairway's",
-                quotient(theirs.cost_us, ours.cost_us),
+                quotient(peer_results.cost_us, fairway_results.cost_us),
             ),
             Row(
                 f"latency p50 at {RATE} queries/s",
                 "ms",
-                ours.p50_ms,
+                fairway_results.p50_ms,
                 peer,
-                theirs.p50_ms,
+                peer_results.p50_ms,
                 f"{peer}'s / Fairway's",
-                quotient(theirs.p50_ms, ours.p50_ms),
+                quotient(peer_results.p50_ms, fairway_results.p50_ms),
             ),
             Row(
                 f"latency p99 at {RATE} queries/s",
                 "ms",
-                ours.p99_ms,
+                fairway_results.p99_ms,
                 peer,
-                theirs.p99_ms,
+                peer_results.p99_ms,
                 f"{peer}'s / Fairway's",
-                quotient(theirs.p99_ms, ours.p99_ms),
+                quotient(peer_results.p99_ms, fairway_results.p99_ms),
             ),
         ]
-    if ours.late_ms:
+    if fairway_results.late_ms:
         report.rows.append(
-            Row("under that load another thread wakes late by at most", "ms", ours.late_ms, "-", [], "", None)
+            Row(
+                "under that load another thread wakes late by at most", "ms", fairway_results.late_ms, "-", [], "", None
+            )
         )
     report.notes.append(
         f"{names.SERVICES} services of {names.BACKENDS} tasks with IPv4 and IPv6 addresses; A, AAAA, PTR, and 5 % of "

@@ -36,10 +36,12 @@ def ipv6(address: str) -> str:
 
 
 def complete(number: int) -> str:
+    """Returns a service's fully qualified name."""
     return f"{service(number)}.{APP}.{DOMAIN}"
 
 
 def task(number: int, slot: int) -> str:
+    """Returns a task's fully qualified name."""
     return f"{service(number)}.{slot}.{APP}.{DOMAIN}"
 
 
@@ -56,18 +58,18 @@ def records() -> Iterator[tuple[str, str]]:
 
 def questions(seed: int = 1) -> Iterator[tuple[str, str]]:
     """Yields names and types: 45 % A and 30 % AAAA for services, 15 % A for tasks, 5 % PTR, and 5 % missing names."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(QUESTIONS):
-        number = chance.randrange(SERVICES)
-        slot = chance.randrange(1, BACKENDS + 1)
-        kind = chance.random()
-        if kind < 0.45:
+        number = rng.randrange(SERVICES)
+        slot = rng.randrange(1, BACKENDS + 1)
+        roll = rng.random()
+        if roll < 0.45:
             yield complete(number), "A"
-        elif kind < 0.75:
+        elif roll < 0.75:
             yield complete(number), "AAAA"
-        elif kind < 0.9:
+        elif roll < 0.9:
             yield task(number, slot), "A"
-        elif kind < 0.95:
+        elif roll < 0.95:
             yield ipaddress.ip_address(vip(number)).reverse_pointer, "PTR"
         else:
             yield f"missing-{number}.{APP}.{DOMAIN}", "A"

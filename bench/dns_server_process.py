@@ -45,7 +45,7 @@ def desired() -> DesiredNetwork:
     return DesiredNetwork(config, host, (host,), frontends, endpoints, networks)
 
 
-SWITCH_SECONDS = 0.0005  # as in fairwayd
+SWITCH_SECONDS = 0.0005  # Python's thread switch interval, the same as in fairwayd
 
 
 async def main() -> None:
@@ -66,16 +66,16 @@ def compute() -> None:
 
 def watch_heartbeats() -> None:
     """Prints, once a second, the worst delay of a thread that wakes every 20 ms."""
-    worst = 0.0
-    until = time.monotonic() + 1.0
+    worst_delay = 0.0
+    report_at = time.monotonic() + 1.0
     while True:
-        due = time.monotonic() + 0.02
+        wake_at = time.monotonic() + 0.02
         time.sleep(0.02)
-        worst = max(worst, time.monotonic() - due)
-        if time.monotonic() > until:
-            print(f"late {worst * 1000:.1f}", flush=True)
-            worst = 0.0
-            until = time.monotonic() + 1.0
+        worst_delay = max(worst_delay, time.monotonic() - wake_at)
+        if time.monotonic() > report_at:
+            print(f"late {worst_delay * 1000:.1f}", flush=True)
+            worst_delay = 0.0
+            report_at = time.monotonic() + 1.0
 
 
 if __name__ == "__main__":

@@ -31,15 +31,19 @@ class Wire:
 
     def __init__(self) -> None:
         self._holders = [subprocess.Popen(["unshare", "--net", "sleep", "infinity"]) for _ in range(2)]
-        own = Path("/proc/self/ns/net").readlink()
+        current_namespace = Path("/proc/self/ns/net").readlink()
         self.server, self.client = (Path(f"/proc/{holder.pid}/ns/net") for holder in self._holders)
         for namespace in (self.server, self.client):
-            wait(lambda namespace=namespace: namespace.readlink() != own, "a network namespace", READY_SECONDS_MAX)  # type: ignore[misc]
-        client = self._holders[1].pid
+            wait(
+                lambda namespace=namespace: namespace.readlink() != current_namespace,
+                "a network namespace",
+                READY_SECONDS_MAX,
+            )  # type: ignore[misc]
+        client_pid = self._holders[1].pid
         pools = "10.112.0.0/13"
         _run(
             self.server,
-            f"ip link set lo up; ip link add wire type veth peer name wire netns {client}; "
+            f"ip link set lo up; ip link add wire type veth peer name wire netns {client_pid}; "
             f"ip link set wire up; ip addr add {GATEWAY_ADDRESS}/32 dev wire; ip route add {pools} dev wire",
         )
         addresses = "; ".join(f"ip addr add {address}/32 dev wire" for address in CLIENTS)
@@ -58,7 +62,7 @@ class Server:
     def __init__(self, process: subprocess.Popen[str], log: Path) -> None:
         self.process = process
         self._log = log
-        self._said = 0
+        self._lines_read = 0
 
     def cpu_seconds(self) -> float:
         return cpu_seconds([self.process.pid])
@@ -66,9 +70,9 @@ class Server:
     def lateness_ms(self) -> list[float]:
         """Returns the wake-up delays that Fairway's server has logged for another thread since the last call."""
         lines = [line.split() for line in self._log.read_text().splitlines() if line.startswith("late ")]
-        fresh = lines[self._said :]
-        self._said = len(lines)
-        return [float(fields[1]) for fields in fresh]
+        new_lines = lines[self._lines_read :]
+        self._lines_read = len(lines)
+        return [float(fields[1]) for fields in new_lines]
 
 
 @contextlib.contextmanager
@@ -87,7 +91,7 @@ def running(side: str, wire: Wire) -> Iterator[Server]:
             text=True,
         )
     try:
-        wait(lambda: process.poll() is not None or _answers(wire), f"{side} answers", READY_SECONDS_MAX)
+        wait(lambda: process.poll() is not None or _server_answers(wire), f"{side} answers", READY_SECONDS_MAX)
         if process.poll() is not None:
             raise LabError(f"{side} ended: {(folder / 'log').read_text().strip()[-500:]}")
         yield Server(process, folder / "log")
@@ -155,18 +159,18 @@ def libraries_of(tree: Path) -> str:
     return ":".join(str(folder) for folder in debian_packages.library_folders(tree))
 
 
-def _answers(wire: Wire) -> bool:
-    with within_namespace(wire.client, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as asker:
-        asker.bind((CLIENTS[0], 0))
-        asker.settimeout(0.2)
+def _server_answers(wire: Wire) -> bool:
+    with within_namespace(wire.client, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as client:
+        client.bind((CLIENTS[0], 0))
+        client.settimeout(0.2)
         with contextlib.suppress(OSError):
-            asker.sendto(message.write_query(1, names.complete(0), message.TYPE_A), (GATEWAY_ADDRESS, 53))
-            return message.response_code(asker.recv(512)) == message.NO_ERROR
+            client.sendto(message.write_query(1, names.complete(0), message.TYPE_A), (GATEWAY_ADDRESS, 53))
+            return message.response_code(client.recv(512)) == message.NO_ERROR
     return False
 
 
 def _run(namespace: Path, command: str) -> None:
     arguments: Sequence[str] = ["nsenter", f"--net={namespace}", "sh", "-ec", command]
-    done = subprocess.run(arguments, capture_output=True, text=True, timeout=READY_SECONDS_MAX, check=False)
-    if done.returncode != 0:
-        raise LabError(f"`{command}` failed: {done.stderr.strip()}")
+    result = subprocess.run(arguments, capture_output=True, text=True, timeout=READY_SECONDS_MAX, check=False)
+    if result.returncode != 0:
+        raise LabError(f"`{command}` failed: {result.stderr.strip()}")

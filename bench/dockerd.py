@@ -96,10 +96,10 @@ class Dockerd:
             f"exec dockerd --data-root {self.folder}/data --exec-root /run/docker "
             f"--host unix://{self.socket} --pidfile /run/docker.pid --cgroup-parent {self._cgroup} --log-level warn"
         )
-        spaces = ["--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--mount-proc", "--kill-child"]
+        namespace_options = ["--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--mount-proc", "--kill-child"]
         with (self.folder / "log").open("wb") as log:
             self._process = subprocess.Popen(
-                ["unshare", *spaces, "--", "sh", "-c", script],
+                ["unshare", *namespace_options, "--", "sh", "-c", script],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -107,13 +107,13 @@ class Dockerd:
                 start_new_session=True,
             )
         deadline = time.monotonic() + START_SECONDS_MAX
-        while not self._answers():
+        while not self._is_responding():
             if self._process.poll() is not None or time.monotonic() > deadline:
                 log_tail = (self.folder / "log").read_text(errors="replace")[-2000:]
                 raise LabError(f"dockerd does not answer: {log_tail}")
             time.sleep(POLL_SECONDS)
 
-    def _answers(self) -> bool:
+    def _is_responding(self) -> bool:
         try:
             return bool(self.get("/_ping", plain=True) == "OK")
         except OSError:
@@ -128,16 +128,16 @@ class Dockerd:
 
     def connect(self, other: Dockerd | None, addresses: tuple[str, str]) -> None:
         """Links this host to another with a veth pair. Without `other`, the second end stays here, unused."""
-        mine = self.first_process.pid
-        theirs = other.first_process.pid if other is not None else mine
+        local_pid = self.first_process.pid
+        peer_pid = other.first_process.pid if other is not None else local_pid
         names = ("under0", "under0" if other is not None else "under1")
-        ends = ["type", "veth", "peer", "name", names[1], "netns", str(theirs)]
-        output_of(["ip", "link", "add", names[0], "netns", str(mine), *ends], "`ip link add`")
-        for pid, name, address in ((mine, names[0], addresses[0]), (theirs, names[1], addresses[1])):
-            inside = ["nsenter", f"--net=/proc/{pid}/ns/net", "ip"]
+        veth_options = ["type", "veth", "peer", "name", names[1], "netns", str(peer_pid)]
+        output_of(["ip", "link", "add", names[0], "netns", str(local_pid), *veth_options], "`ip link add`")
+        for pid, name, address in ((local_pid, names[0], addresses[0]), (peer_pid, names[1], addresses[1])):
+            ip_command = ["nsenter", f"--net=/proc/{pid}/ns/net", "ip"]
             if address:
-                output_of([*inside, "address", "add", address, "dev", name], "`ip address add`")
-            output_of([*inside, "link", "set", name, "up"], "`ip link set`")
+                output_of([*ip_command, "address", "add", address, "dev", name], "`ip address add`")
+            output_of([*ip_command, "link", "set", name, "up"], "`ip link set`")
 
     def get(self, path: str, plain: bool = False) -> Any:
         """Returns the response of Docker's API to a GET request."""
@@ -155,7 +155,7 @@ class Dockerd:
         return output_of(argv, f"`docker {' '.join(arguments)}`", self.environment)
 
     def reboot(self) -> None:
-        """Cuts the power, and restarts the host without its network links."""
+        """Simulates a power cut, and restarts the host without its network links."""
         self._power_off()
         self._start()
 
@@ -169,7 +169,7 @@ class Dockerd:
 
     def stop(self) -> None:
         """Kills everything on the host, and removes its files. Raises LabError if anything remains."""
-        left = self._power_off()
+        leftover_cgroups = self._power_off()
         shutil.rmtree(self.folder, ignore_errors=True)
-        if left or self.folder.exists():
-            raise LabError(f"this of Docker's could not be removed: {', '.join([*left, str(self.folder)])}")
+        if leftover_cgroups or self.folder.exists():
+            raise LabError(f"this of Docker's could not be removed: {', '.join([*leftover_cgroups, str(self.folder)])}")

@@ -24,12 +24,12 @@ from proto import objects_pb2
 
 HOSTS = 3
 REPLICAS = 9
-KILLS = sized(34, 1)  # 3 samples each, so that the 99th percentile is not the maximum
+KILLS = sized(34, 1)  # each kill gives 3 samples; enough that the 99th percentile is not the maximum
 GONE_MS_MAX = 500.0
 CHANGE_MS_MAX = 10.0
 SCALE_RUNS = sized(3, 1)
 WAIT_SECONDS_MAX = 60.0
-SETTLE_SECONDS = 0.2  # a transaction is over after this much silence
+SETTLE_SECONDS = 0.2  # an nftables transaction is taken to be over after this long without output
 _APP = """name: endpoints
 services:
   web:
@@ -40,7 +40,7 @@ services:
 """
 # nft monitor: "add element inet fairway_fw backends { 10.120.0.1 . 0x00000002 : 10.112.1.5 }"
 _LINE = re.compile(r"(?P<verb>add|delete) element \S+ \S+ backends \{ (?P<key>[^:]+) : (?P<backend>\S+) \}")
-_LISTED = re.compile(r"([\d.]+ \. 0x[0-9a-f]+|[\d.]+ \. \d+) : ([\d.]+)")
+_MAP_ELEMENT = re.compile(r"([\d.]+ \. 0x[0-9a-f]+|[\d.]+ \. \d+) : ([\d.]+)")
 
 
 class Watch:
@@ -48,7 +48,7 @@ class Watch:
 
     def __init__(self, side: FairwaySide, host: str) -> None:
         self._lock = threading.Lock()
-        self._slots: dict[str, str] = {}
+        self._slots: dict[str, str] = {}  # map key (VIP and slot number) -> backend address
         self._gone_s: dict[str, float] = {}  # backend -> when its last slot was removed
         self._process = side.lab.popen(
             host,
@@ -59,24 +59,24 @@ class Watch:
         )
         threading.Thread(target=self._follow, daemon=True).start()
         time.sleep(SETTLE_SECONDS)
-        listed = side.lab.run_in(host, ["nft", "list", "table", "inet", "fairway_fw"]).stdout
-        table = listed.partition("map backends {")[2].partition("\n\t}")[0]
+        listing = side.lab.run_in(host, ["nft", "list", "table", "inet", "fairway_fw"]).stdout
+        table = listing.partition("map backends {")[2].partition("\n\t}")[0]
         with self._lock:
-            self._slots |= {_slot(key): backend for key, backend in _LISTED.findall(table)}
+            self._slots |= {_slot(key): backend for key, backend in _MAP_ELEMENT.findall(table)}
 
     def _follow(self) -> None:
         assert self._process.stdout is not None
         for line in self._process.stdout:
             now_s = time.monotonic()
-            found = _LINE.search(line)
-            if found is None:
+            match = _LINE.search(line)
+            if match is None:
                 continue
             with self._lock:
-                if found["verb"] == "add":
-                    self._slots[_slot(found["key"])] = found["backend"]
-                elif self._slots.get(_slot(found["key"])) == found["backend"]:
-                    del self._slots[_slot(found["key"])]
-                    self._gone_s[found["backend"]] = now_s
+                if match["verb"] == "add":
+                    self._slots[_slot(match["key"])] = match["backend"]
+                elif self._slots.get(_slot(match["key"])) == match["backend"]:
+                    del self._slots[_slot(match["key"])]
+                    self._gone_s[match["backend"]] = now_s
 
     def gone_s(self, backend: str) -> float | None:
         """Returns when the backend's last slot was removed, or None while it has one."""
@@ -100,27 +100,31 @@ def _slot(key: str) -> str:
 
 def measure(sides: Sequence[str]) -> Report:
     """Runs the benchmark. It has no peer, so `sides` is ignored."""
-    gone_ms = _kills()
-    scales = [_scale() for _ in range(SCALE_RUNS)]
+    gone_ms = _measure_kills()
+    scale_runs = [_measure_scale() for _ in range(SCALE_RUNS)]
     report = Report(
         "endpoints", f"Balancers that follow: {KILLS} kills on {HOSTS} hosts; {SCALE_RUNS} runs of the rest"
     )
-    late = sorted(gone_ms)[math.ceil(len(gone_ms) * 0.99) - 1]
+    p99_ms = sorted(gone_ms)[math.ceil(len(gone_ms) * 0.99) - 1]
     row = Row(
         "container killed to gone from a host's balancer, p50", "ms", [statistics.median(gone_ms)], "", [], "", None
     )
     report.rows.append(row)
     bar = f"at most {GONE_MS_MAX:g} ms"
-    row = Row("the same, p99", "ms", [late], "worst", [max(gone_ms)], "", None, bar, late <= GONE_MS_MAX)
+    row = Row("the same, p99", "ms", [p99_ms], "worst", [max(gone_ms)], "", None, bar, p99_ms <= GONE_MS_MAX)
     report.rows.append(row)
-    whole = [run["whole"]["all"] * 1000 for run in scales]
-    kernel = [run["whole"]["plan_and_kernel"] * 1000 for run in scales]
-    report.rows.append(Row("1,000 services x 10 from nothing", "ms", whole, "of it plan, kernel", kernel, "", None))
-    change = [run["change"]["all"] * 1000 for run in scales]
-    kernel = [run["change"]["plan_and_kernel"] * 1000 for run in scales]
+    full_load_ms = [run["whole"]["all"] * 1000 for run in scale_runs]
+    kernel_ms = [run["whole"]["plan_and_kernel"] * 1000 for run in scale_runs]
+    report.rows.append(
+        Row("1,000 services x 10 from nothing", "ms", full_load_ms, "of it plan, kernel", kernel_ms, "", None)
+    )
+    change_ms = [run["change"]["all"] * 1000 for run in scale_runs]
+    kernel_ms = [run["change"]["plan_and_kernel"] * 1000 for run in scale_runs]
     bar = f"under {CHANGE_MS_MAX:g} ms"
-    met = statistics.median(change) < CHANGE_MS_MAX
-    report.rows.append(Row("one change among them", "ms", change, "of it plan, kernel", kernel, "", None, bar, met))
+    met = statistics.median(change_ms) < CHANGE_MS_MAX
+    report.rows.append(
+        Row("one change among them", "ms", change_ms, "of it plan, kernel", kernel_ms, "", None, bar, met)
+    )
     report.notes.append(
         "Killed: SIGKILL to the first process, until the host's kernel says that the backend's last slot went.\n"
         "The rest: CPU time, the kernel's included, of all that a host does from the leader's delta on."
@@ -128,34 +132,34 @@ def measure(sides: Sequence[str]) -> Report:
     return report
 
 
-def _kills() -> list[float]:
+def _measure_kills() -> list[float]:
     with FairwaySide(base_root(), host_count=HOSTS) as side, contextlib.ExitStack() as stack:
         side.deploy("endpoints", _APP % REPLICAS)
         names = {node.meta.id: node.meta.name for node in side.nodes()}
         watches = [stack.enter_context(contextlib.closing(Watch(side, host))) for host in side.lab.hosts()]
-        found: list[float] = []
-        counts: dict[int, int] = {}
+        delays_ms: list[float] = []
+        kills_by_slot: dict[int, int] = {}
         for _ in range(KILLS):
-            task = _next(side, watches, counts)
-            found += _kill(side, watches, task, names[task.node_id])
-        return found
+            task = _next_victim(side, watches, kills_by_slot)
+            delays_ms += _kill(side, watches, task, names[task.node_id])
+        return delays_ms
 
 
-def _next(side: FairwaySide, watches: list[Watch], counts: dict[int, int]) -> objects_pb2.Task:
+def _next_victim(side: FairwaySide, watches: list[Watch], kills_by_slot: dict[int, int]) -> objects_pb2.Task:
     """Waits until all tasks are balanced, and picks the slot killed least often, since failures delay restarts."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while True:
-        known = [
+        balanced_tasks = [
             task
             for task in side.tasks("endpoints")
             if task.status.ready and all(watch.has(task.address) for watch in watches)
         ]
-        if len(known) == REPLICAS:  # otherwise the previous restart would be measured too
-            chosen = min(known, key=lambda task: (counts.get(task.slot, 0), task.slot))
-            counts[chosen.slot] = counts.get(chosen.slot, 0) + 1
-            return chosen
+        if len(balanced_tasks) == REPLICAS:  # otherwise the previous restart would be measured too
+            victim = min(balanced_tasks, key=lambda task: (kills_by_slot.get(task.slot, 0), task.slot))
+            kills_by_slot[victim.slot] = kills_by_slot.get(victim.slot, 0) + 1
+            return victim
         if time.monotonic() > deadline:
-            raise LabError(f"only {len(known)} of {REPLICAS} tasks are ready after {WAIT_SECONDS_MAX:.0f} s")
+            raise LabError(f"only {len(balanced_tasks)} of {REPLICAS} tasks are ready after {WAIT_SECONDS_MAX:.0f} s")
         time.sleep(0.1)
 
 
@@ -168,21 +172,21 @@ def _kill(side: FairwaySide, watches: list[Watch], task: objects_pb2.Task, host:
         text=True,
     )
     time.sleep(SETTLE_SECONDS)  # lets the shell start, so that only the kill is timed
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     process.communicate("go\n", timeout=WAIT_SECONDS_MAX)
     while any(watch.gone_s(task.address) is None for watch in watches):
-        if time.monotonic() - began_s > WAIT_SECONDS_MAX:
+        if time.monotonic() - started_s > WAIT_SECONDS_MAX:
             raise LabError(f"{task.meta.name} at {task.address} is still balanced to after {WAIT_SECONDS_MAX:.0f} s")
         time.sleep(0.01)
-    return [((watch.gone_s(task.address) or time.monotonic()) - began_s) * 1000 for watch in watches]
+    return [((watch.gone_s(task.address) or time.monotonic()) - started_s) * 1000 for watch in watches]
 
 
-def _scale() -> dict[str, Any]:
+def _measure_scale() -> dict[str, Any]:
     """Runs bench.endpoints_scale in its own network namespace, with an unconnected underlay."""
     underlay = (
         "ip link set lo up; ip link add under type veth peer name other; ip addr add 198.51.100.1/24 dev under; "
         "ip link set under up; ip link set other up; "
     )
     command = f"{underlay} exec {sys.executable} -m bench.endpoints_scale"
-    found: dict[str, Any] = json.loads(output_of(["unshare", "--net", "sh", "-ec", command], "bench.endpoints_scale"))
-    return found
+    timings: dict[str, Any] = json.loads(output_of(["unshare", "--net", "sh", "-ec", command], "bench.endpoints_scale"))
+    return timings

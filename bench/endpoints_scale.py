@@ -66,13 +66,13 @@ def items() -> list[HostItem]:
 
 
 def endpoint(service: int, backend: int, ready: bool = True) -> HostItem:
-    at = service * BACKENDS + backend
+    index = service * BACKENDS + backend
     endpoint = objects.Endpoint(
         task_id=f"t{service}-{backend}",
         task_name=f"web.{backend + 1}",
         service_id=f"s{service}",
         node_id=f"n{backend % 2 + 2}",
-        address=f"10.{65 + backend % 2}.{at // 250}.{at % 250 + 2}",
+        address=f"10.{65 + backend % 2}.{index // 250}.{index % 250 + 2}",
         ready=ready,
         networks=[f"net{service}"],
     )
@@ -91,18 +91,23 @@ class Host:
 
     def apply(self, state: HostState) -> dict[str, float]:
         """Applies a state, and returns the CPU seconds of each step."""
-        began = time.thread_time()
+        started_s = time.thread_time()
         self.view.apply(state)
         desired = self.network_view.desired(self.view)
         assert desired is not None
-        viewed = time.thread_time()
+        view_done_s = time.thread_time()
         change = self.index.advance(desired)
         self.names.advance(desired, self.index, change)
-        named = time.thread_time()
+        names_done_s = time.thread_time()
         for problem in self.kernel.apply(desired, self.index, change):
             print(problem, file=sys.stderr)
-        done = time.thread_time()
-        return {"view": viewed - began, "names": named - viewed, "plan_and_kernel": done - named, "all": done - began}
+        finished_s = time.thread_time()
+        return {
+            "view": view_done_s - started_s,
+            "names": names_done_s - view_done_s,
+            "plan_and_kernel": finished_s - names_done_s,
+            "all": finished_s - started_s,
+        }
 
 
 def measure(folder: Path) -> dict[str, Any]:
@@ -110,7 +115,7 @@ def measure(folder: Path) -> dict[str, Any]:
     state = HostState(complete=True, revision=1, put=items())
     gc.collect()
     gc.freeze()
-    whole = host.apply(state)
+    full_load = host.apply(state)
     changes = []
     for number in range(CHANGES):
         service = (number * 37) % SERVICES
@@ -118,8 +123,8 @@ def measure(folder: Path) -> dict[str, Any]:
         changes.append(host.apply(delta))
     host.kernel.close()
     return {
-        "whole": whole,
-        "change": {name: statistics.median(timings[name] for timings in changes) for name in whole},
+        "whole": full_load,
+        "change": {name: statistics.median(timings[name] for timings in changes) for name in full_load},
         "change_all": [timings["all"] for timings in changes],
     }
 

@@ -30,7 +30,7 @@ IMAGE = "bench:1"
 
 
 def make_lab(host_count: int, **options: Any) -> Lab:
-    """Starts a lab. In a tiny run, it gets as much CPU as the labs of the tests beside it."""
+    """Starts a lab. In a smoke test, it gets the same CPU weight as the labs of tests that run in parallel."""
     name = f"bench-{secrets.token_hex(3)}"
     cgroups.weigh(name, sized(1, cgroups.CPU_WEIGHT_PER_HOST * host_count))
     return Lab.make(name, host_count, **options)
@@ -92,7 +92,7 @@ class FairwaySide:
     def create(self, name: str, count: int, command: list[str], runtime: str = "") -> None:
         """Deploys an app of one service with `--detach`, which returns as soon as it is accepted."""
         file = Path(self._folder.name) / f"{name}.yaml"
-        arguments = ", ".join(f'"{word}"' for word in command)
+        arguments = ", ".join(f'"{argument}"' for argument in command)
         file.write_text(
             f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{arguments}]\n"
             f"    stop_grace_period: 0s\n    deploy:\n      replicas: {count}\n"
@@ -103,7 +103,7 @@ class FairwaySide:
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
         """Deploys like `create`, with `round` in the tasks' environment and the given update settings."""
         file = Path(self._folder.name) / f"{name}.yaml"
-        arguments = ", ".join(f'"{word}"' for word in command)
+        arguments = ", ".join(f'"{argument}"' for argument in command)
         file.write_text(
             f"name: {name}\nservices:\n  tasks:\n    image: {IMAGE}\n    command: [{arguments}]\n"
             f"    stop_grace_period: 0s\n    environment: {{ROUND: {round}}}\n    deploy:\n      replicas: {count}\n"
@@ -112,7 +112,7 @@ class FairwaySide:
         self.fairway("deploy", str(file), "--detach")
 
     def rounds_running(self, name: str) -> dict[str, int]:
-        """Counts the app's running tasks by round."""
+        """Counts the app's running tasks by the `round` that `roll` deployed them with."""
         running = (task for task in self.tasks(name) if task.status.state == objects_pb2.TASK_STATE_RUNNING)
         return dict(Counter(task.spec.container.environment["ROUND"] for task in running))
 
@@ -164,11 +164,11 @@ class FairwaySide:
 
     def restart_daemons(self) -> None:
         """Restarts fairwayd on all hosts, so that it reads its settings again."""
-        before = {host: self.lab.restart_daemon(host) for host in self.lab.hosts()}
+        old_pids = {host: self.lab.restart_daemon(host) for host in self.lab.hosts()}
 
         def are_back() -> bool:
-            anew = all(self.lab.process_ids(host).get("fairwayd", pid) != pid for host, pid in before.items())
-            return anew and self.all_ready()
+            restarted = all(self.lab.process_ids(host).get("fairwayd", pid) != pid for host, pid in old_pids.items())
+            return restarted and self.all_ready()
 
         wait(are_back, "fairwayd is back", REMOVAL_SECONDS_MAX, POLL_SECONDS)
 

@@ -33,39 +33,39 @@ PORT = 5000
 SECONDS_MAX = 120.0
 POLL_SECONDS = 0.1  # each poll costs the leader CPU
 RATIO_MIN = 1.5  # ctr's time / Fairway's
-READ_MAX = 1.01  # of the image's size: each blob once, plus HTTP's overhead
+READ_MAX = 1.01  # bytes read from the registry / the image's size: each blob once, plus HTTP overhead
 
 
 def measure(_sides: Sequence[str]) -> Report:
     """Alternates the sides. Each run begins without the image on any host."""
     require_skopeo()
     seconds: dict[str, list[float]] = {"fairway": [], "ctr": []}
-    read: dict[str, list[float]] = {"fairway": [], "ctr": []}
+    read_mb: dict[str, list[float]] = {"fairway": [], "ctr": []}
     lab = make_lab(HOSTS, build=ROOT)
     folder = Path(tempfile.mkdtemp(prefix="fairway-bench-"))
     try:
         lab.client("registry")
 
-        def within(argv: Sequence[str]) -> list[str]:
+        def in_registry_host(argv: Sequence[str]) -> list[str]:
             return lab.command_in("registry", argv)
 
-        with registry(folder / "registry", f"{lab.address('registry')}:{PORT}", within) as source:
-            image = fill(source.address, folder, within)
+        with registry(folder / "registry", f"{lab.address('registry')}:{PORT}", in_registry_host) as source:
+            image = fill(source.address, folder, in_registry_host)
             cluster = _Cluster(lab, image, source)
             for run in range(RUNS):
-                for name, side in (("fairway", cluster.fairway), ("ctr", cluster.ctr)):
+                for name, fetch in (("fairway", cluster.fairway), ("ctr", cluster.ctr)):
                     wait_quiet()
-                    before = source.blob_bytes()
-                    seconds[name].append(side())
-                    read[name].append((source.blob_bytes() - before) / 1e6)
-                    summary = f"{seconds[name][-1]:.2f} s, {read[name][-1]:.0f} MB out of the registry"
+                    bytes_before = source.blob_bytes()
+                    seconds[name].append(fetch())
+                    read_mb[name].append((source.blob_bytes() - bytes_before) / 1e6)
+                    summary = f"{seconds[name][-1]:.2f} s, {read_mb[name][-1]:.0f} MB out of the registry"
                     print(f"run {run + 1} of {RUNS}: {name}: {summary}", file=sys.stderr, flush=True)
     finally:
         lab.down()
         shutil.rmtree(folder)
     size_mb = LAYERS * LAYER_BYTES / 1e6
     ratio = quotient(seconds["ctr"], seconds["fairway"])
-    once = max(read["fairway"]) <= READ_MAX * size_mb
+    is_read_once = max(read_mb["fairway"]) <= READ_MAX * size_mb
     return Report(
         "fetch",
         f"an image of {LAYERS * LAYER_BYTES >> 20} MB and {LAYERS} layers on {HOSTS} hosts",
@@ -84,13 +84,13 @@ def measure(_sides: Sequence[str]) -> Report:
             Row(
                 "read from the registry",
                 "MB",
-                read["fairway"],
+                read_mb["fairway"],
                 "ctr",
-                read["ctr"],
+                read_mb["ctr"],
                 "ctr's / Fairway's",
-                quotient(read["ctr"], read["fairway"]),
+                quotient(read_mb["ctr"], read_mb["fairway"]),
                 f"once, {size_mb:.0f} MB",
-                once,
+                is_read_once,
             ),
         ],
         ["ctr content fetch on each host at the same time; both without unpacking"],
@@ -107,39 +107,39 @@ class _Cluster:
         self._control.UpdateRegistry(request)
 
     def fairway(self) -> float:
-        began = time.monotonic()
+        started_s = time.monotonic()
         request = control_pb2.PullImageRequest(image=self._image, refresh=True)
         for _ in self._control.PullImage(request, timeout=SECONDS_MAX):
             pass
-        while self._holders() < HOSTS:
-            if time.monotonic() - began > SECONDS_MAX:
-                raise LabError(f"after {SECONDS_MAX:.0f} s {self._holders()} hosts have the image")
+        while self._count_hosts_with_image() < HOSTS:
+            if time.monotonic() - started_s > SECONDS_MAX:
+                raise LabError(f"after {SECONDS_MAX:.0f} s {self._count_hosts_with_image()} hosts have the image")
             time.sleep(POLL_SECONDS)
-        taken = time.monotonic() - began
+        elapsed_s = time.monotonic() - started_s
         self._control.RemoveImage(control_pb2.RemoveImageRequest(image=self._image))
         for host in self._lab.hosts():  # the hosts would otherwise remove it a minute later
             output_of(self._ctr(host, "fairway", "image", "rm", "--sync", self._image), "ctr image rm")
-        return taken
+        return elapsed_s
 
-    def _holders(self) -> int:
+    def _count_hosts_with_image(self) -> int:
         images = self._control.ListImages(control_pb2.ListImagesRequest()).images
         return max((len(image.node_ids) for image in images if image.meta.name == self._image), default=0)
 
     def ctr(self) -> float:
-        began = time.monotonic()
-        running = [
+        started_s = time.monotonic()
+        processes = [
             subprocess.Popen(
                 self._ctr(host, "peer", "content", "fetch", "--plain-http", self._image), stdout=subprocess.DEVNULL
             )
             for host in self._lab.hosts()
         ]
-        codes = [process.wait(SECONDS_MAX) for process in running]
+        codes = [process.wait(SECONDS_MAX) for process in processes]
         if any(codes):
             raise LabError("ctr content fetch failed")
-        taken = time.monotonic() - began
+        elapsed_s = time.monotonic() - started_s
         for host in self._lab.hosts():
             output_of(self._ctr(host, "peer", "image", "rm", "--sync", self._image), "ctr image rm")
-        return taken
+        return elapsed_s
 
     def _ctr(self, host: str, namespace: str, *arguments: str) -> list[str]:
         return self._lab.command_in(host, ["ctr", "-n", namespace, *arguments])

@@ -46,19 +46,19 @@ def measure(parts: Sequence[Part] = PARTS) -> Report:
     """Runs all parts. A part that fails counts as not measured, and the others continue."""
     report = Report("all", "Goals, and what was measured")
     for part in parts:
-        began = time.monotonic()
+        started_s = time.monotonic()
         try:
-            measured = part.measure()
-            rows = [row for row in measured.rows if row.bar]
+            part_report = part.measure()
+            rows = [row for row in part_report.rows if row.bar]
             rows = [row for row in rows if not part.peer_names or row.peer_name in part.peer_names]
             if not all(row.met for row in rows):  # the notes may say why
-                report.notes += [f"{part.name}: {note}" for note in measured.notes]
+                report.notes += [f"{part.name}: {note}" for note in part_report.notes]
         except Exception as error:
             traceback.print_exc()
             report.notes.append(f"{part.name} failed: {error}")
             rows = []
         rows = rows or [Row("no result", "", [], "", [], "", None, "all of its bars")]
         report.rows += [replace(row, what=f"{part.name}: {row.what}") for row in rows]
-        print(f"{part.name} took {time.monotonic() - began:.0f} s", file=sys.stderr, flush=True)
+        print(f"{part.name} took {time.monotonic() - started_s:.0f} s", file=sys.stderr, flush=True)
     report.notes.append("`./run bench NAME` has more rows and peers. docs/development/performance.md explains misses.")
     return report

@@ -55,7 +55,7 @@ class HaProxy:
             stderr=(self._folder / "log").open("wb"),
         )
         deadline = time.monotonic() + READY_SECONDS_MAX
-        while f":{self._port} " not in self._listening(pid):
+        while f":{self._port} " not in self._listening_sockets(pid):
             if self._process.poll() is not None or time.monotonic() > deadline:
                 log_tail = (self._folder / "log").read_text().strip()[-500:]
                 self._stop()
@@ -73,7 +73,7 @@ class HaProxy:
         assert self._process is not None
         return self._process.pid
 
-    def _listening(self, pid: int) -> str:
+    def _listening_sockets(self, pid: int) -> str:
         return subprocess.run(
             ["nsenter", f"--net=/proc/{pid}/ns/net", "ss", "-Hltn"],
             capture_output=True,

@@ -44,17 +44,17 @@ def measure(_sides: Sequence[str]) -> Report:
     with FairwaySide(backend_image(), HOSTS) as side:
         side.lab.client()
         side.deploy("site", json.dumps({"name": "site", "services": {"web": SERVICE}}))
-        for way in PATHS:
-            results = [_one_run(side, way, leads=run % 2 == 1) for run in range(RUNS)]
+        for path_name in PATHS:
+            results = [_one_run(side, path_name, loses_leader=run % 2 == 1) for run in range(RUNS)]
             report.notes += [
-                f"{way}: failures by reason: {result['reasons']}" for result in results if result["failed"]
+                f"{path_name}: failures by reason: {result['reasons']}" for result in results if result["failed"]
             ]
-            failed = [result["failed"] for result in results]
-            slowest = [result["latency_ms_max"] / 1000 for result in results]
-            time_bar = f"under {ROUTE_SECONDS_MAX} s" if way == ROUTE else ""
+            failure_counts = [result["failed"] for result in results]
+            slowest_s = [result["latency_ms_max"] / 1000 for result in results]
+            time_bar = f"under {ROUTE_SECONDS_MAX} s" if path_name == ROUTE else ""
             report.rows += [
-                _row(f"{way}: failed requests", "", failed, "none", not max(failed)),
-                _row(f"{way}: slowest answer", "s", slowest, time_bar, max(slowest) < ROUTE_SECONDS_MAX),
+                _row(f"{path_name}: failed requests", "", failure_counts, "none", not max(failure_counts)),
+                _row(f"{path_name}: slowest answer", "s", slowest_s, time_bar, max(slowest_s) < ROUTE_SECONDS_MAX),
             ]
     report.notes += [
         f"{REPLICAS} tasks of nginx; {RUNS} power cuts each, every second one of the leader. Bars hold for every run.",
@@ -65,18 +65,24 @@ def measure(_sides: Sequence[str]) -> Report:
     return report
 
 
-def _row(what: str, unit: str, values: list[float], bar: str, met: bool) -> Row:
-    return Row(what, unit, values, "", [], "", None, bar, met if bar else None)
+def _row(label: str, unit: str, values: list[float], bar: str, met: bool) -> Row:
+    return Row(label, unit, values, "", [], "", None, bar, met if bar else None)
 
 
-def _one_run(side: FairwaySide, way: str, leads: bool) -> dict[str, Any]:
+def _one_run(side: FairwaySide, path_name: str, loses_leader: bool) -> dict[str, Any]:
     wait_balanced(side)
-    entry, *_, lost = side.lab.hosts()
-    side.fairway("raft", "transfer", lost if leads else entry)
+    entry_host, *_, lost_host = side.lab.hosts()
+    side.fairway("raft", "transfer", lost_host if loses_leader else entry_host)
     options = f"--rate {RATE_PER_SECOND} --seconds {BEFORE_SECONDS + AFTER_SECONDS} --timeout {TIMEOUT_SECONDS} --json"
-    command = [sys.executable, "-m", "lab.load", f"http://{side.lab.address(entry)}:{PATHS[way]}", *options.split()]
+    command = [
+        sys.executable,
+        "-m",
+        "lab.load",
+        f"http://{side.lab.address(entry_host)}:{PATHS[path_name]}",
+        *options.split(),
+    ]
     with contextlib.ExitStack() as stack:
         load = stack.enter_context(side.lab.popen("client", command, stdout=subprocess.PIPE, cwd=ROOT))
         time.sleep(BEFORE_SECONDS)
-        stack.enter_context(power_cut(side, lost))
+        stack.enter_context(power_cut(side, lost_host))
         return dict(json.loads(load.communicate(timeout=WAIT_SECONDS_MAX)[0]))

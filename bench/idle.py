@@ -41,26 +41,26 @@ class MeasuredSide(Protocol):
 
 def measure(sides: Sequence[str]) -> Report:
     """Measures one side after the other, so that neither uses the CPU during the other's turn."""
-    costs: dict[tuple[str, str, str], tuple[float, float]] = {}  # side, moment, process -> MB, per cent
-    makers: dict[str, type[FairwaySide] | type[Swarm]] = {"fairway": FairwaySide, "swarm": Swarm}
-    for name, make in makers.items():
+    costs: dict[tuple[str, str, str], tuple[float, float]] = {}  # (side, phase, process) -> (MB, CPU %)
+    side_classes: dict[str, type[FairwaySide] | type[Swarm]] = {"fairway": FairwaySide, "swarm": Swarm}
+    for name, side_class in side_classes.items():
         if name not in sides:
             continue
         with contextlib.ExitStack() as stack:
-            entered = make(base_root())
-            stack.enter_context(entered)
-            side: MeasuredSide = entered
+            instance = side_class(base_root())
+            stack.enter_context(instance)
+            side: MeasuredSide = instance
             costs |= _watch(name, "idle", side)
             side.create(APP, TASK_COUNT, COMMAND)
             wait_running(side)
             costs |= _watch(name, f"with {TASK_COUNT} tasks", side)
     report = _report(costs)
     if "fairway" in sides:
-        report.rows += _of_cluster()
+        report.rows += _cluster_rows()
     return report
 
 
-def _of_cluster() -> list[Row]:
+def _cluster_rows() -> list[Row]:
     """Measures a leader's and a worker's CPU. Their memory would look too small, as lab hosts share libraries."""
     hosts = (
         ("leader of three voters", "host-1", LEADER_CPU_PERCENT_MAX),
@@ -68,11 +68,11 @@ def _of_cluster() -> list[Row]:
     )
     with FairwaySide(base_root(), CLUSTER_HOSTS) as side:
         time.sleep(SETTLE_SECONDS)
-        used = cpu_percent([[side.lab.process_ids(host)["fairwayd"]] for _, host, _ in hosts], WATCH_SECONDS)
+        percents = cpu_percent([[side.lab.process_ids(host)["fairwayd"]] for _, host, _ in hosts], WATCH_SECONDS)
     unit = "% of a core"
     return [
-        Row(f"fairwayd idle, {what}", unit, [percent], "", [], "", None, f"at most {limit:g} {unit}", percent <= limit)
-        for (what, _, limit), percent in zip(hosts, used, strict=True)
+        Row(f"fairwayd idle, {role}", unit, [percent], "", [], "", None, f"at most {limit:g} {unit}", percent <= limit)
+        for (role, _, limit), percent in zip(hosts, percents, strict=True)
     ]
 
 
@@ -84,39 +84,39 @@ def wait_running(side: MeasuredSide) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def _watch(name: str, moment: str, side: MeasuredSide) -> dict[tuple[str, str, str], tuple[float, float]]:
+def _watch(name: str, phase: str, side: MeasuredSide) -> dict[tuple[str, str, str], tuple[float, float]]:
     time.sleep(SETTLE_SECONDS)
     pids = side.daemon_pids()
     kinds = [OWN_DAEMON[name], "containerd"]
-    used = cpu_percent([pids.get(kind, []) for kind in kinds], WATCH_SECONDS)
-    found = {}
-    for kind, percent in zip(kinds, used, strict=True):
-        found[(name, moment, kind)] = (pss_mb(pids.get(kind, [])), percent)
-        print(f"{name} {moment}: {kind} {found[(name, moment, kind)]}", file=sys.stderr, flush=True)
-    return found
+    percents = cpu_percent([pids.get(kind, []) for kind in kinds], WATCH_SECONDS)
+    costs = {}
+    for kind, percent in zip(kinds, percents, strict=True):
+        costs[(name, phase, kind)] = (pss_mb(pids.get(kind, [])), percent)
+        print(f"{name} {phase}: {kind} {costs[(name, phase, kind)]}", file=sys.stderr, flush=True)
+    return costs
 
 
 def _report(costs: dict[tuple[str, str, str], tuple[float, float]]) -> Report:
     report = Report("idle", f"Memory and CPU of the daemons over {WATCH_SECONDS:.0f} s")
-    for moment in ("idle", f"with {TASK_COUNT} tasks"):
-        for ours, theirs in (("fairwayd", "dockerd"), ("containerd", "containerd")):
-            us = costs.get(("fairway", moment, ours))
-            peer = costs.get(("swarm", moment, theirs))
-            has_bar = ours == "fairwayd" and moment == "idle"
+    for phase in ("idle", f"with {TASK_COUNT} tasks"):
+        for fairway_process, docker_process in (("fairwayd", "dockerd"), ("containerd", "containerd")):
+            fairway_cost = costs.get(("fairway", phase, fairway_process))
+            docker_cost = costs.get(("swarm", phase, docker_process))
+            has_bar = fairway_process == "fairwayd" and phase == "idle"
             for position, unit, limit in ((0, "MB PSS", PSS_MB_MAX), (1, "% of a core", CPU_PERCENT_MAX)):
-                mine = [us[position]] if us else []
-                other = [peer[position]] if peer else []
+                fairway_values = [fairway_cost[position]] if fairway_cost else []
+                docker_values = [docker_cost[position]] if docker_cost else []
                 report.rows.append(
                     Row(
-                        f"{ours} {moment}",
+                        f"{fairway_process} {phase}",
                         unit,
-                        mine,
-                        theirs,
-                        other,
-                        f"{theirs} / {ours}",
-                        quotient(other, mine),
+                        fairway_values,
+                        docker_process,
+                        docker_values,
+                        f"{docker_process} / {fairway_process}",
+                        quotient(docker_values, fairway_values),
                         f"at most {limit:g} {unit}" if has_bar else "",
-                        mine[0] <= limit if has_bar and mine else None,
+                        fairway_values[0] <= limit if has_bar and fairway_values else None,
                     )
                 )
     report.notes.append("The containerd beside fairwayd is Debian's service; dockerd starts one of its own.")

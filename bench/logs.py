@@ -32,9 +32,9 @@ from lab.host import program_folder
 from lab.layout import LabError
 
 TASKS = sized(50, 3)
-LINES_A_SECOND = 1_000  # of each task
+LINES_A_SECOND = 1_000  # per task
 SECONDS = sized(60, 15)
-KILLS = sized(2, 1)  # of each host's fairwayd
+KILLS = sized(2, 1)  # how often each host's fairwayd is killed
 HOSTS = 3
 KILL_PAUSE_SECONDS = 3.0  # if all restarted at once on few cores, a host would count as down and lose its tasks
 WAIT_SECONDS_MAX = 120.0
@@ -65,7 +65,7 @@ class LineCounts:
     expected: int
     read: int = 0
     lost: int = 0
-    repeated: int = 0  # or out of order
+    repeated: int = 0  # duplicated or out of order
     seconds: float = 0.0  # time spent reading
 
 
@@ -75,26 +75,26 @@ class Cost:
 
     cpu_seconds: float = 0.0
     seconds: float = 0.0
-    memory_mb: dict[tuple[str, int], list[float]] = field(default_factory=dict)  # host, process -> one sample a second
+    memory_mb: dict[tuple[str, int], list[float]] = field(default_factory=dict)  # (host, PID) -> a sample per second
 
 
 def measure(_sides: Sequence[str]) -> Report:
     with contextlib.ExitStack() as stack:
         lab = stack.enter_context(make_lab(HOSTS, host_cpu_millis=64_000))
-        found, cost = run(lab, TASKS, LINES_A_SECOND, SECONDS, KILLS)
-    growth = [statistics.median(seen[-3:]) - seen[0] for seen in cost.memory_mb.values() if len(seen) > 3]
-    most = max((value for seen in cost.memory_mb.values() for value in seen), default=0.0)
+        counts, cost = run(lab, TASKS, LINES_A_SECOND, SECONDS, KILLS)
+    growth = [statistics.median(samples[-3:]) - samples[0] for samples in cost.memory_mb.values() if len(samples) > 3]
+    peak_mb = max((value for samples in cost.memory_mb.values() for value in samples), default=0.0)
     cpu = cost.cpu_seconds / cost.seconds * 100
-    whole = found.read == found.expected
-    lines = f"{TASKS} tasks, {LINES_A_SECOND:,} lines/s each, {SECONDS} s, every fairwayd killed {KILLS} times"
+    is_complete = counts.read == counts.expected
+    description = f"{TASKS} tasks, {LINES_A_SECOND:,} lines/s each, {SECONDS} s, every fairwayd killed {KILLS} times"
     return Report(
         "logs",
-        f"What is kept of {lines}",
+        f"What is kept of {description}",
         [
-            Row("lines read", "lines", [found.read], "written", [found.expected], "", None, "all", whole),
-            Row("lost", "lines", [found.lost], "-", [], "", None, "none", not found.lost),
-            Row("twice or out of order", "lines", [found.repeated], "-", [], "", None, "none", not found.repeated),
-            Row("memory of a fairwayd", "MB RSS", [most], "-", [], "", None),
+            Row("lines read", "lines", [counts.read], "written", [counts.expected], "", None, "all", is_complete),
+            Row("lost", "lines", [counts.lost], "-", [], "", None, "none", not counts.lost),
+            Row("twice or out of order", "lines", [counts.repeated], "-", [], "", None, "none", not counts.repeated),
+            Row("memory of a fairwayd", "MB RSS", [peak_mb], "-", [], "", None),
             Row(
                 "its growth while it reads logs",
                 "MB",
@@ -107,7 +107,7 @@ def measure(_sides: Sequence[str]) -> Report:
                 bool(growth) and max(growth) <= GROWTH_MB_MAX,
             ),
             Row("CPU of all fairwayd together", "% of a core", [cpu], "-", [], "", None),
-            Row("`fairway logs` of all of it", "lines/s", [found.read / found.seconds], "-", [], "", None),
+            Row("`fairway logs` of all of it", "lines/s", [counts.read / counts.seconds], "-", [], "", None),
         ],
         ["The daemons' starts are part of their CPU; the tasks, their shims and the lab share the machine with them."],
     )
@@ -124,7 +124,7 @@ def run(lab: Lab, tasks: int, rate: int, seconds: int, kills: int) -> tuple[Line
         fairway(socket, "deploy", str(file), "--detach")
     try:
         cost = _watch(lab, tasks, seconds, kills)
-        return _read(socket, app, tasks, rate * seconds), cost
+        return _check_logs(socket, app, tasks, rate * seconds), cost
     finally:
         fairway(socket, "rm", app)
 
@@ -148,28 +148,28 @@ def _compose(app: str, tasks: int, script: str) -> str:
 
 def _watch(lab: Lab, tasks: int, seconds: int, kills: int) -> Cost:
     """Samples the daemons until the tasks have finished writing, and meanwhile kills them one after the other."""
-    wait(lambda: _running(lab) >= tasks, f"{tasks} tasks run", WAIT_SECONDS_MAX, POLL_SECONDS)
+    wait(lambda: _count_writers(lab) >= tasks, f"{tasks} tasks run", WAIT_SECONDS_MAX, POLL_SECONDS)
     cost = Cost()
-    began = time.monotonic()
-    moments = [seconds * (number + 1) / (kills + 1) for number in range(kills)]
+    started_s = time.monotonic()
+    kill_offsets_s = [seconds * (number + 1) / (kills + 1) for number in range(kills)]
     stop = threading.Event()
     watcher = threading.Thread(target=_sample, args=(lab, cost, stop))
     watcher.start()
     try:
-        for moment in moments:
-            time.sleep(max(0.0, began + moment - time.monotonic()))
+        for offset_s in kill_offsets_s:
+            time.sleep(max(0.0, started_s + offset_s - time.monotonic()))
             for host in lab.hosts():
                 lab.restart_daemon(host)
                 time.sleep(KILL_PAUSE_SECONDS)
-        time.sleep(max(0.0, began + seconds - time.monotonic()))
+        time.sleep(max(0.0, started_s + seconds - time.monotonic()))
     finally:
         stop.set()
         watcher.join()
-    cost.seconds = time.monotonic() - began
+    cost.seconds = time.monotonic() - started_s
     return cost
 
 
-def _running(lab: Lab) -> int:
+def _count_writers(lab: Lab) -> int:
     """Counts the writer processes on this machine."""
     count = 0
     for entry in Path("/proc").iterdir():
@@ -181,18 +181,18 @@ def _running(lab: Lab) -> int:
 
 def _sample(lab: Lab, cost: Cost, stop: threading.Event) -> None:
     """Samples each daemon process: its CPU since it was first seen, and its memory once it has settled."""
-    first: dict[int, tuple[float, float]] = {}  # process -> when it was first seen, and its CPU then
-    last: dict[int, float] = {}
+    first_samples: dict[int, tuple[float, float]] = {}  # PID -> (time first seen, CPU seconds then)
+    latest_cpu_s: dict[int, float] = {}
     while not stop.wait(1.0):
         for host in lab.hosts():
             with contextlib.suppress(OSError, LabError, KeyError):
                 pid = lab.process_ids(host)["fairwayd"]
-                used = cpu_seconds([pid])
-                seen, _ = first.setdefault(pid, (time.monotonic(), used if not last else 0.0))
-                last[pid] = max(last.get(pid, 0.0), used)
-                if time.monotonic() - seen > SETTLE_SECONDS:
+                cpu_s = cpu_seconds([pid])
+                first_seen_s, _ = first_samples.setdefault(pid, (time.monotonic(), cpu_s if not latest_cpu_s else 0.0))
+                latest_cpu_s[pid] = max(latest_cpu_s.get(pid, 0.0), cpu_s)
+                if time.monotonic() - first_seen_s > SETTLE_SECONDS:
                     cost.memory_mb.setdefault((host, pid), []).append(_rss_mb(pid))
-    cost.cpu_seconds = sum(used - first[pid][1] for pid, used in last.items())
+    cost.cpu_seconds = sum(cpu_s - first_samples[pid][1] for pid, cpu_s in latest_cpu_s.items())
 
 
 def _rss_mb(pid: int) -> float:
@@ -204,18 +204,18 @@ def _rss_mb(pid: int) -> float:
     return kilobytes[0] * 1024 / 1e6
 
 
-def _read(socket: str, app: str, tasks: int, lines_per_task: int) -> LineCounts:
+def _check_logs(socket: str, app: str, tasks: int, lines_per_task: int) -> LineCounts:
     """Waits for every task's last line, and then checks the output of `fairway logs`."""
-    found = LineCounts(tasks * lines_per_task)
-    last = f"line {lines_per_task - 1:08d} "
+    counts = LineCounts(tasks * lines_per_task)
+    last_line = f"line {lines_per_task - 1:08d} "
 
-    def ended() -> bool:
+    def has_ended() -> bool:
         with contextlib.suppress(LabError):
-            return fairway(socket, "logs", f"{app}/writer", "--tail", "1").count(last) == tasks
+            return fairway(socket, "logs", f"{app}/writer", "--tail", "1").count(last_line) == tasks
         return False
 
-    wait(ended, "every task's last line is there", WAIT_SECONDS_MAX, POLL_SECONDS)
-    began = time.monotonic()
+    wait(has_ended, "every task's last line is there", WAIT_SECONDS_MAX, POLL_SECONDS)
+    started_s = time.monotonic()
     process = subprocess.Popen(
         [str(program_folder() / "fairway"), "logs", f"{app}/writer"],
         env={**os.environ, "FAIRWAY_SOCKET": socket},
@@ -223,25 +223,25 @@ def _read(socket: str, app: str, tasks: int, lines_per_task: int) -> LineCounts:
         cwd=ROOT,
     )
     assert process.stdout is not None
-    expected: dict[bytes, int] = {}
+    next_numbers: dict[bytes, int] = {}
     for line in process.stdout:
         task, _, text = line.partition(b" | ")
         number = int(text[5:13])
-        wanted = expected.get(task, 0)
-        found.read += 1
-        if number > wanted:
-            found.lost += number - wanted
-        elif number < wanted:
-            found.repeated += 1
+        expected_number = next_numbers.get(task, 0)
+        counts.read += 1
+        if number > expected_number:
+            counts.lost += number - expected_number
+        elif number < expected_number:
+            counts.repeated += 1
             continue
-        expected[task] = number + 1
-    found.seconds = time.monotonic() - began
-    found.lost += (
-        sum(lines_per_task - number for number in expected.values()) + (tasks - len(expected)) * lines_per_task
+        next_numbers[task] = number + 1
+    counts.seconds = time.monotonic() - started_s
+    counts.lost += (
+        sum(lines_per_task - number for number in next_numbers.values()) + (tasks - len(next_numbers)) * lines_per_task
     )
     if process.wait() != 0:
         raise LabError(f"fairway logs ended with {process.returncode}")
-    return found
+    return counts
 
 
 if __name__ == "__main__":

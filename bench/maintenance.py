@@ -59,10 +59,10 @@ def fairway(root: RootFilesystem) -> Iterator[Side]:
 def swarm(root: RootFilesystem) -> Iterator[Side]:
     with contextlib.ExitStack() as stack:
         hosts = _swarm_hosts(stack, root)
-        first = hosts[HOSTS[0]]
-        last = hosts[CLIENT_HOST]
-        first.docker("network", "create", "--driver", "overlay", "site")
-        common = [
+        manager = hosts[HOSTS[0]]
+        client_host = hosts[CLIENT_HOST]
+        manager.docker("network", "create", "--driver", "overlay", "site")
+        common_options = [
             "--detach",
             "--no-resolve-image",
             "--network",
@@ -73,25 +73,27 @@ def swarm(root: RootFilesystem) -> Iterator[Side]:
             "0s",
         ]
         for name, operator, command in (*((name, "!=", SERVER) for name in SERVICES), ("client", "==", CLIENT)):
-            own = ("--name", name, "--constraint", f"node.hostname{operator}{CLIENT_HOST}")
-            first.docker("service", "create", *common, *own, "--update-order", "start-first", IMAGE, *command)
+            service_options = ("--name", name, "--constraint", f"node.hostname{operator}{CLIENT_HOST}")
+            manager.docker(
+                "service", "create", *common_options, *service_options, "--update-order", "start-first", IMAGE, *command
+            )
 
         def wait_moved(drained: str) -> None:
-            def moved() -> bool:
+            def has_moved() -> bool:
                 counts = {name: len(host.get("/containers/json")) for name, host in hosts.items()}
                 return not counts.get(drained) and sum(counts.values()) == len(SERVICES) + 1
 
-            _wait(moved, "Swarm's tasks run")
+            _wait(has_moved, "Swarm's tasks run")
 
         def maintain() -> None:
             for name in reversed(HOSTS):
-                first.docker("node", "update", "--availability", "drain", name)
+                manager.docker("node", "update", "--availability", "drain", name)
                 wait_moved(name)
                 time.sleep(ACTION_SECONDS)
-                first.docker("node", "update", "--availability", "active", name)
+                manager.docker("node", "update", "--availability", "active", name)
 
         wait_moved("")
-        yield Side(maintain, lambda: last.docker("logs", last.get("/containers/json")[0]["Id"]).split())
+        yield Side(maintain, lambda: client_host.docker("logs", client_host.get("/containers/json")[0]["Id"]).split())
 
 
 def _swarm_hosts(stack: contextlib.ExitStack, root: RootFilesystem) -> dict[str, Dockerd]:
@@ -112,11 +114,11 @@ def _swarm_hosts(stack: contextlib.ExitStack, root: RootFilesystem) -> dict[str,
     return hosts
 
 
-def _wait(condition: Callable[[], bool], what: str) -> None:
+def _wait(condition: Callable[[], bool], description: str) -> None:
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while not condition():
         if time.monotonic() > deadline:
-            raise LabError(f"waited {WAIT_SECONDS_MAX:.0f} s in vain until {what}")
+            raise LabError(f"waited {WAIT_SECONDS_MAX:.0f} s in vain until {description}")
         time.sleep(0.25)
 
 
@@ -124,17 +126,17 @@ def _one_run(side: Side) -> tuple[float, list[str]]:
     """Returns one run's seconds, and the answers from its start until all services answer again."""
 
     def wait_served() -> None:
-        since = len(side.answers())
-        rounds = ["ok"] * 2 * len(SERVICES)
-        _wait(lambda: side.answers()[since:][-len(rounds) :] == rounds, "all services answer")
+        answer_count = len(side.answers())
+        expected = ["ok"] * 2 * len(SERVICES)
+        _wait(lambda: side.answers()[answer_count:][-len(expected) :] == expected, "all services answer")
 
     wait_served()
-    before = len(side.answers())
-    started = time.monotonic()
+    first_index = len(side.answers())
+    started_s = time.monotonic()
     side.maintain()
-    seconds = time.monotonic() - started
+    seconds = time.monotonic() - started_s
     wait_served()
-    return seconds, side.answers()[before:]
+    return seconds, side.answers()[first_index:]
 
 
 def measure(sides: Sequence[str]) -> Report:
@@ -143,19 +145,23 @@ def measure(sides: Sequence[str]) -> Report:
     root.add_text("www/index.html", "ok\n")
     seconds: dict[str, list[float]] = {"fairway": [], "swarm": []}
     failed: dict[str, list[float]] = {"fairway": [], "swarm": []}
-    for name, make in (("swarm", swarm), ("fairway", fairway)):
+    for name, start_side in (("swarm", swarm), ("fairway", fairway)):
         if name not in sides:
             continue
-        with make(root) as side:
+        with start_side(root) as side:
             for _ in range(RUNS):
-                took, answers = _one_run(side)
-                seconds[name].append(took)
+                elapsed_s, answers = _one_run(side)
+                seconds[name].append(elapsed_s)
                 failed[name].append(answers.count("failed"))
-                print(f"{name}: {took:.1f} s, {failed[name][-1]} of {len(answers)} failed", file=sys.stderr, flush=True)
+                print(
+                    f"{name}: {elapsed_s:.1f} s, {failed[name][-1]} of {len(answers)} failed",
+                    file=sys.stderr,
+                    flush=True,
+                )
     report = Report("maintenance", f"Maintenance of 3 hosts with {len(SERVICES)} services, medians of {RUNS} runs")
     ratio = quotient(seconds["swarm"], seconds["fairway"])
-    fast = ratio >= 1 if ratio is not None else None
-    clean = not any(failed["fairway"]) if failed["fairway"] else None
+    is_fast_enough = ratio >= 1 if ratio is not None else None
+    has_no_failures = not any(failed["fairway"]) if failed["fairway"] else None
     report.rows += [
         Row(
             "all hosts",
@@ -166,9 +172,19 @@ def measure(sides: Sequence[str]) -> Report:
             "swarm / fairway",
             ratio,
             "at least 1",
-            fast,
+            is_fast_enough,
         ),
-        Row("failed requests", "", failed["fairway"], "swarm", failed["swarm"], "", None, "0 in every run", clean),
+        Row(
+            "failed requests",
+            "",
+            failed["fairway"],
+            "swarm",
+            failed["swarm"],
+            "",
+            None,
+            "0 in every run",
+            has_no_failures,
+        ),
     ]
     report.notes.append(
         f"Each service has one task. The action takes {ACTION_SECONDS} s, no reboot. A task on a fourth host asks\n"

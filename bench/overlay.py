@@ -48,15 +48,15 @@ services:
 class PathResults:
     """Holds the results for one path."""
 
-    one_gbit: list[float] = field(default_factory=list)
-    many_gbit: list[float] = field(default_factory=list)
+    one_gbit: list[float] = field(default_factory=list)  # throughput of one stream
+    many_gbit: list[float] = field(default_factory=list)  # throughput of STREAMS_MANY streams
     p50_us: list[float] = field(default_factory=list)
     p99_us: list[float] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
 class End:
-    """Says where a program runs: on a host itself, or in the network of its task."""
+    """Describes one end of a connection: a host itself, or the network namespace of its task."""
 
     host: str
     address: str
@@ -68,16 +68,16 @@ class End:
 
 def measure(_sides: Sequence[str]) -> Report:
     """Alternates the bare path with each of the others."""
-    found = {name: PathResults() for name in ("bare", "plain", "encrypted")}
+    results = {name: PathResults() for name in ("bare", "plain", "encrypted")}
     with FairwaySide(base_root(), host_count=2) as side:
         lab = side.lab
         side.deploy("overlay", _APP)
         hosts = (End(ASKING, lab.address(ASKING)), End(SERVING, lab.address(SERVING)))
         tasks = _ends(side)
-        for asking, serving in (hosts, tasks):
-            _serve(lab, serving)
+        for client, server in (hosts, tasks):
+            _serve(lab, server)
             wait(
-                lambda asking=asking, serving=serving: _answers(lab, asking, serving),  # type: ignore[misc]
+                lambda client=client, server=server: _answers(lab, client, server),  # type: ignore[misc]
                 "the servers answer",
                 READY_SECONDS_MAX,
             )
@@ -85,11 +85,14 @@ def measure(_sides: Sequence[str]) -> Report:
             if name == "encrypted":
                 side.fairway("net", "encryption", "set", "wireguard", "--timeout", "60s")
             for run in range(RUNS):
-                for way, (asking, serving) in (("bare", hosts), (name, tasks)):
-                    _measure(lab, asking, serving, found[way])
-                    print(f"{name} {run + 1}/{RUNS}: {way} {found[way].one_gbit[-1]:.2f} Gbit/s", file=sys.stderr)
+                for path_name, (client, server) in (("bare", hosts), (name, tasks)):
+                    _measure(lab, client, server, results[path_name])
+                    print(
+                        f"{name} {run + 1}/{RUNS}: {path_name} {results[path_name].one_gbit[-1]:.2f} Gbit/s",
+                        file=sys.stderr,
+                    )
         in_user_space = lab.run_in(ASKING, ["sh", "-c", "pidof wireguard-go || true"]).stdout.strip()
-    return _report(found, "wireguard-go in user space" if in_user_space else "the kernel's WireGuard")
+    return _report(results, "wireguard-go in user space" if in_user_space else "the kernel's WireGuard")
 
 
 def _ends(side: FairwaySide) -> tuple[End, End]:
@@ -125,50 +128,52 @@ def _serve(lab: Lab, end: End) -> None:
         lab.popen(end.host, end.command(argv), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
-def _answers(lab: Lab, asking: End, serving: End) -> bool:
+def _answers(lab: Lab, client: End, server: End) -> bool:
     try:
-        _throughput(lab, asking, serving, streams=1, seconds=1)
-        _round_trips(lab, asking, serving, 0.1)
+        _throughput(lab, client, server, streams=1, seconds=1)
+        _round_trips(lab, client, server, 0.1)
     except LabError:
         return False
     return True
 
 
-def _measure(lab: Lab, asking: End, serving: End, found: PathResults) -> None:
-    found.one_gbit.append(_throughput(lab, asking, serving, 1, STREAM_SECONDS))
-    found.many_gbit.append(_throughput(lab, asking, serving, STREAMS_MANY, STREAM_SECONDS))
-    taken = _round_trips(lab, asking, serving, ROUND_TRIP_SECONDS)
-    found.p50_us.append(taken["p50_us"])
-    found.p99_us.append(taken["p99_us"])
+def _measure(lab: Lab, client: End, server: End, results: PathResults) -> None:
+    results.one_gbit.append(_throughput(lab, client, server, 1, STREAM_SECONDS))
+    results.many_gbit.append(_throughput(lab, client, server, STREAMS_MANY, STREAM_SECONDS))
+    round_trips = _round_trips(lab, client, server, ROUND_TRIP_SECONDS)
+    results.p50_us.append(round_trips["p50_us"])
+    results.p99_us.append(round_trips["p99_us"])
 
 
-def _throughput(lab: Lab, asking: End, serving: End, streams: int, seconds: int) -> float:
+def _throughput(lab: Lab, client: End, server: End, streams: int, seconds: int) -> float:
     options = ["--port", str(IPERF_PORT), "--time", str(seconds), "--parallel", str(streams), "--json"]
-    done = lab.run_in(asking.host, asking.command([*_iperf(), "--client", serving.address, *options]))
-    found = json.loads(done.stdout)
-    if "error" in found or "sum_received" not in found["end"]:  # iperf3 exits with 0 even then
-        raise LabError(f"iperf3 to {serving.address}: {found.get('error', 'nothing was received')}")
-    bits: float = found["end"]["sum_received"]["bits_per_second"]
+    process = lab.run_in(client.host, client.command([*_iperf(), "--client", server.address, *options]))
+    result = json.loads(process.stdout)
+    if "error" in result or "sum_received" not in result["end"]:  # iperf3 exits with 0 even then
+        raise LabError(f"iperf3 to {server.address}: {result.get('error', 'nothing was received')}")
+    bits: float = result["end"]["sum_received"]["bits_per_second"]
     return bits / 1e9
 
 
-def _round_trips(lab: Lab, asking: End, serving: End, seconds: float) -> Any:
-    argv = _peer("ask", serving.address, str(PEER_PORT), str(seconds))
-    return json.loads(lab.run_in(asking.host, asking.command(argv)).stdout)
+def _round_trips(lab: Lab, client: End, server: End, seconds: float) -> Any:
+    argv = _peer("ask", server.address, str(PEER_PORT), str(seconds))
+    return json.loads(lab.run_in(client.host, client.command(argv)).stdout)
 
 
-def _report(found: dict[str, PathResults], by: str) -> Report:
+def _report(results: dict[str, PathResults], implementation: str) -> Report:
     report = Report("overlay", "From a task on one host to a task on another, beside the bare path between the hosts")
-    bare = found["bare"]
+    bare = results["bare"]
     for name in ("plain", "encrypted"):
-        way = found[name]
-        for what, unit, mine, other in (
-            ("TCP, one stream", "Gbit/s", way.one_gbit, bare.one_gbit),
-            (f"TCP, {STREAMS_MANY} streams", "Gbit/s", way.many_gbit, bare.many_gbit),
-            ("round trip of 64 bytes, median", "us", way.p50_us, bare.p50_us),
-            ("round trip of 64 bytes, p99", "us", way.p99_us, bare.p99_us),
+        path_results = results[name]
+        for label, unit, values, bare_values in (
+            ("TCP, one stream", "Gbit/s", path_results.one_gbit, bare.one_gbit),
+            (f"TCP, {STREAMS_MANY} streams", "Gbit/s", path_results.many_gbit, bare.many_gbit),
+            ("round trip of 64 bytes, median", "us", path_results.p50_us, bare.p50_us),
+            ("round trip of 64 bytes, p99", "us", path_results.p99_us, bare.p99_us),
         ):
-            ratio = quotient(mine, other)
-            report.rows.append(Row(f"{what}, {name}", unit, mine, "bare veth", other, f"{name} / bare", ratio))
-    report.notes.append(f"Encrypted by {by}; both ends, and it, share this machine's CPUs. Throughput by iperf3.")
+            ratio = quotient(values, bare_values)
+            report.rows.append(Row(f"{label}, {name}", unit, values, "bare veth", bare_values, f"{name} / bare", ratio))
+    report.notes.append(
+        f"Encrypted by {implementation}; both ends, and it, share this machine's CPUs. Throughput by iperf3."
+    )
     return report

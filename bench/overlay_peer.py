@@ -23,18 +23,21 @@ def serve(address: str, port: int) -> None:
 
 def ask(address: str, port: int, seconds: float) -> dict[str, float]:
     """Returns the median and the 99th percentile of the round-trip time, in microseconds."""
-    taken: list[float] = []
+    round_trips: list[float] = []
     with socket.create_connection((address, port), 5) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         end = time.perf_counter() + seconds
-        while (started := time.perf_counter()) < end or not taken:
+        while (started := time.perf_counter()) < end or not round_trips:
             connection.sendall(MESSAGE)
-            missing = len(MESSAGE)
-            while missing:
-                missing -= len(connection.recv(missing))
-            taken.append(time.perf_counter() - started)
-    taken.sort()
-    return {"p50_us": taken[len(taken) // 2] * 1e6, "p99_us": taken[len(taken) * 99 // 100] * 1e6}
+            remaining_bytes = len(MESSAGE)
+            while remaining_bytes:
+                remaining_bytes -= len(connection.recv(remaining_bytes))
+            round_trips.append(time.perf_counter() - started)
+    round_trips.sort()
+    return {
+        "p50_us": round_trips[len(round_trips) // 2] * 1e6,
+        "p99_us": round_trips[len(round_trips) * 99 // 100] * 1e6,
+    }
 
 
 if __name__ == "__main__":

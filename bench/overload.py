@@ -13,9 +13,9 @@ from bench.size import sized
 from bench.table import Report, Row
 from lab.cgroups import CPU_MILLIS_MIN
 
-CPU_MILLIS_BY_WORKERS = sized({40: 60, 100: 100}, {10: 500})  # of each voter
+CPU_MILLIS_BY_WORKERS = sized({40: 60, 100: 100}, {10: 500})  # number of workers -> each voter's CPU limit
 IDLE_SECONDS, STORM_SECONDS = sized((10.0, 20.0), (1.0, 1.0))
-CALM_SECONDS = sized(45.0, 3.0)  # a late verdict on a host would come within this time
+CALM_SECONDS = sized(45.0, 3.0)  # if the leader were still to declare a host down, it would within this time
 RECOVERY_SECONDS_MAX = 420.0  # longer than `timing.host_hold_s`
 POLL_SECONDS = 0.5
 
@@ -45,8 +45,8 @@ def _lose_a_tenth(cluster: Cluster, cpu_millis: int, title: str) -> list[Row]:
     replaced = after["tasks_started"] - before["tasks_started"] - after["tasks_lost"]
     return [
         recovery,
-        _none_allowed(f"{title}: healthy tasks replaced", max(replaced, 0)),
-        _none_allowed(f"{title}: sessions lost", after["sessions_ended"] - before["sessions_ended"]),
+        _must_be_zero_row(f"{title}: healthy tasks replaced", max(replaced, 0)),
+        _must_be_zero_row(f"{title}: sessions lost", after["sessions_ended"] - before["sessions_ended"]),
     ]
 
 
@@ -57,7 +57,7 @@ def _end_a_storm(cluster: Cluster, cpu_millis: int, title: str) -> list[Row]:
     _throttle_voters(cluster, cpu_millis)
     recovery = _recovery(cluster, title)
     replaced = cluster.fleet()["tasks_started"] - before["tasks_started"]
-    return [recovery, _none_allowed(f"{title}: healthy tasks replaced", replaced)]
+    return [recovery, _must_be_zero_row(f"{title}: healthy tasks replaced", replaced)]
 
 
 def _throttle_voters(cluster: Cluster, cpu_millis: int) -> None:
@@ -66,20 +66,24 @@ def _throttle_voters(cluster: Cluster, cpu_millis: int) -> None:
 
 
 def _recovery(cluster: Cluster, title: str) -> Row:
-    """Waits for a lasting recovery. It asks only the workers, since a call would add to the leader's load."""
-    began_s = troubled_s = time.monotonic()
-    now = cluster.fleet()
-    while time.monotonic() - troubled_s < CALM_SECONDS and troubled_s - began_s < RECOVERY_SECONDS_MAX:
+    """Waits for a lasting recovery. Polls only the workers, since a call to the leader would add to its load."""
+    started_s = last_unhealthy_s = time.monotonic()
+    counters = cluster.fleet()
+    while time.monotonic() - last_unhealthy_s < CALM_SECONDS and last_unhealthy_s - started_s < RECOVERY_SECONDS_MAX:
         time.sleep(POLL_SECONDS)
-        before = now
-        now = cluster.fleet()
-        if (now["connected"], now["ready"], now["sessions"]) != (now["hosts"], cluster.tasks, before["sessions"]):
-            troubled_s = time.monotonic()
-    print(f"{title}: {now['connected']} in session, {now['ready']} tasks ready", file=sys.stderr, flush=True)
-    took_s = troubled_s - began_s
+        previous = counters
+        counters = cluster.fleet()
+        if (counters["connected"], counters["ready"], counters["sessions"]) != (
+            counters["hosts"],
+            cluster.tasks,
+            previous["sessions"],
+        ):
+            last_unhealthy_s = time.monotonic()
+    print(f"{title}: {counters['connected']} in session, {counters['ready']} tasks ready", file=sys.stderr, flush=True)
+    elapsed_s = last_unhealthy_s - started_s
     bar = f"under {RECOVERY_SECONDS_MAX:g}"
-    return Row(f"{title}: recovered after", "s", [took_s], "", [], "", None, bar, took_s < RECOVERY_SECONDS_MAX)
+    return Row(f"{title}: recovered after", "s", [elapsed_s], "", [], "", None, bar, elapsed_s < RECOVERY_SECONDS_MAX)
 
 
-def _none_allowed(what: str, count: int) -> Row:
-    return Row(what, "", [count], "", [], "", None, "none", count == 0)
+def _must_be_zero_row(label: str, count: int) -> Row:
+    return Row(label, "", [count], "", [], "", None, "none", count == 0)

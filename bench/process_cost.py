@@ -30,12 +30,12 @@ def shims_beside(pid: int) -> list[int]:
 
 def programs_beside(pid: int, name: str) -> list[int]:
     """Returns the processes in the same PID namespace as `pid` whose names begin with `name`."""
-    found = []
-    for inner in namespace_pids(mark(pid)).values():
+    pids = []
+    for candidate in namespace_pids(mark(pid)).values():
         with contextlib.suppress(OSError):
-            if Path(f"/proc/{inner}/comm").read_text().startswith(name):
-                found.append(inner)
-    return found
+            if Path(f"/proc/{candidate}/comm").read_text().startswith(name):
+                pids.append(candidate)
+    return pids
 
 
 def kernel_mb() -> float:
@@ -76,7 +76,7 @@ def user_and_kernel_seconds(pids: Sequence[int]) -> tuple[float, float]:
 def cpu_percent(groups: Sequence[Sequence[int]], seconds: float) -> list[float]:
     """Returns each group's CPU use over the next `seconds`, in per cent of one core."""
     before = [cpu_seconds(group) for group in groups]
-    began = time.monotonic()
+    started_s = time.monotonic()
     time.sleep(seconds)
-    took = time.monotonic() - began
-    return [(cpu_seconds(group) - start) / took * 100 for group, start in zip(groups, before, strict=True)]
+    elapsed_s = time.monotonic() - started_s
+    return [(cpu_seconds(group) - start) / elapsed_s * 100 for group, start in zip(groups, before, strict=True)]

@@ -27,9 +27,12 @@ path = "{folder}/opt"
 
 
 def output_of(argv: Sequence[str], name: str, environment: Mapping[str, str] | None = None) -> str:
-    """Runs a program in the source tree, and returns its output. Raises LabError, which calls it `name`."""
+    """Runs a program in the source tree, and returns its output.
+
+    Raises LabError if it fails or times out. `name` is what the error message calls the program.
+    """
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             argv,
             env=environment,
             capture_output=True,
@@ -40,9 +43,9 @@ def output_of(argv: Sequence[str], name: str, environment: Mapping[str, str] | N
         )
     except subprocess.TimeoutExpired as error:
         raise LabError(f"{name} took longer than {PROGRAM_SECONDS_MAX:.0f} s") from error
-    if done.returncode != 0:
-        raise LabError(f"{name} failed: {(done.stderr or done.stdout).strip()[-_QUOTED_CHARACTERS_MAX:]}")
-    return done.stdout
+    if result.returncode != 0:
+        raise LabError(f"{name} failed: {(result.stderr or result.stdout).strip()[-_QUOTED_CHARACTERS_MAX:]}")
+    return result.stdout
 
 
 def wait(
@@ -70,7 +73,10 @@ def running(argv: Sequence[str], log: Path) -> Iterator[subprocess.Popen[bytes]]
 
 @contextlib.contextmanager
 def containerd(folder: Path) -> Iterator[Path]:
-    """Runs a containerd with all its state in `folder`, and yields its socket. Raises LabError with its log."""
+    """Runs a containerd with all its state in `folder`, and yields its socket.
+
+    Raises LabError, with the end of its log, if it does not start.
+    """
     folder.mkdir(exist_ok=True)
     (folder / "config.toml").write_text(_CONTAINERD.format(folder=folder))
     socket = folder / "c.sock"

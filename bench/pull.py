@@ -36,32 +36,32 @@ from lab.layout import LabError
 RUNS = sized(5, 1)
 LAYERS = sized(10, 2)
 LAYER_BYTES = sized(20 << 20, 1 << 20)
-BAR = 1.0  # of ctr's time
-Within = Callable[[Sequence[str]], list[str]]
-_MEDIA = "application/vnd.oci.image."
+BAR = 1.0  # upper limit for Fairway's time / ctr's
+Within = Callable[[Sequence[str]], list[str]]  # wraps a command so that it runs in another network namespace
+_MEDIA_TYPE_PREFIX = "application/vnd.oci.image."
 
 
 def measure(_sides: Sequence[str]) -> Report:
     """Alternates the sides. Each run begins without the image in containerd."""
-    found: dict[str, list[float]] = {"fairway": [], "ctr": [], "skopeo": []}
+    seconds: dict[str, list[float]] = {"fairway": [], "ctr": [], "skopeo": []}
     require_skopeo()
     with tempfile.TemporaryDirectory(prefix="fairway-bench-") as name:
         folder = Path(name)
-        with registry(folder / "registry", _free_address()) as log, containerd(folder / "containerd") as socket_path:
-            image = fill(log.address, folder)
+        with registry(folder / "registry", _free_address()) as source, containerd(folder / "containerd") as socket_path:
+            image = fill(source.address, folder)
             for run in range(RUNS):
                 wait_quiet()
-                found["fairway"].append(_fairway(socket_path, image))
+                seconds["fairway"].append(_fairway(socket_path, image))
                 wait_quiet()
-                found["ctr"].append(_ctr(socket_path, image))
+                seconds["ctr"].append(_ctr(socket_path, image))
                 target = folder / f"copy-{run}"
                 wait_quiet()
-                began = time.monotonic()
+                started_s = time.monotonic()
                 output_of(_skopeo(f"docker://{image}", f"oci:{target}:1", "--src-tls-verify=false"), "skopeo")
-                found["skopeo"].append(time.monotonic() - began)
+                seconds["skopeo"].append(time.monotonic() - started_s)
                 shutil.rmtree(target)
     size = f"{LAYERS * LAYER_BYTES >> 20} MB, {LAYERS} layers"
-    ratio = statistics.median(found["fairway"]) / statistics.median(found["ctr"])
+    ratio = statistics.median(seconds["fairway"]) / statistics.median(seconds["ctr"])
     return Report(
         "pull",
         "from the registry into containerd",
@@ -69,22 +69,22 @@ def measure(_sides: Sequence[str]) -> Report:
             Row(
                 f"{size}, unpacked",
                 "s",
-                found["fairway"],
+                seconds["fairway"],
                 "ctr",
-                found["ctr"],
+                seconds["ctr"],
                 "ctr's time / Fairway's",
-                quotient(found["ctr"], found["fairway"]),
+                quotient(seconds["ctr"], seconds["fairway"]),
                 "no slower than ctr",
                 ratio <= BAR,
             ),
             Row(
                 f"{size}, skopeo does not unpack",
                 "s",
-                found["fairway"],
+                seconds["fairway"],
                 "skopeo",
-                found["skopeo"],
+                seconds["skopeo"],
                 "skopeo's time / Fairway's",
-                quotient(found["skopeo"], found["fairway"]),
+                quotient(seconds["skopeo"], seconds["fairway"]),
             ),
         ],
         ["the start of ctr's process is part of its time; Fairway's begins with the request to a daemon that runs"],
@@ -124,9 +124,9 @@ def registry(folder: Path, address: str, within: Within = list) -> Iterator[Regi
     package = debian_packages.unpack_packages("docker-registry", ["docker-registry"], with_libraries=False)
     argv = [str(package / "usr/bin/docker-registry"), "serve", str(folder / "config.json")]
     host, _, port = address.rpartition(":")
-    listens = within(["bash", "-c", f"</dev/tcp/{host}/{port}"])
+    port_probe = within(["bash", "-c", f"</dev/tcp/{host}/{port}"])
     with running(within(argv), folder / "log"):
-        wait(lambda: subprocess.run(listens, stderr=subprocess.DEVNULL, check=False).returncode == 0, "it listens")
+        wait(lambda: subprocess.run(port_probe, stderr=subprocess.DEVNULL, check=False).returncode == 0, "it listens")
         yield Registry(address, folder / "log")
 
 
@@ -157,11 +157,11 @@ def _fairway(socket_path: Path, image: str) -> float:
 
 def _ctr(socket_path: Path, image: str) -> float:
     ctr = ["ctr", "-a", str(socket_path), "-n", "ctr"]
-    began = time.monotonic()
+    started_s = time.monotonic()
     output_of([*ctr, "image", "pull", "--plain-http", image], "ctr image pull")
-    taken = time.monotonic() - began
+    elapsed_s = time.monotonic() - started_s
     output_of([*ctr, "image", "rm", "--sync", image], "ctr image rm")
-    return taken
+    return elapsed_s
 
 
 def _archive(path: Path) -> Path:
@@ -178,12 +178,12 @@ def _archive(path: Path) -> Path:
     manifest = json.dumps(
         {
             "schemaVersion": 2,
-            "mediaType": f"{_MEDIA}manifest.v1+json",
-            "config": _entry("config.v1+json", config),
-            "layers": [_entry("layer.v1.tar", layer) for layer in layers],
+            "mediaType": f"{_MEDIA_TYPE_PREFIX}manifest.v1+json",
+            "config": _descriptor("config.v1+json", config),
+            "layers": [_descriptor("layer.v1.tar", layer) for layer in layers],
         }
     ).encode()
-    index = json.dumps({"schemaVersion": 2, "manifests": [_entry("manifest.v1+json", manifest)]}).encode()
+    index = json.dumps({"schemaVersion": 2, "manifests": [_descriptor("manifest.v1+json", manifest)]}).encode()
     members = {"oci-layout": b'{"imageLayoutVersion":"1.0.0"}', "index.json": index}
     members |= {f"blobs/{_digest(data).replace(':', '/')}": data for data in (*layers, config, manifest)}
     with tarfile.open(path, "w") as tar:
@@ -196,12 +196,12 @@ def _archive(path: Path) -> Path:
 
 def _layer(number: int) -> bytes:
     """Returns a layer that compresses to about LAYER_BYTES. Each file has 1 MiB of random bytes and 1 MiB of zeros."""
-    source = random.Random(number)
+    rng = random.Random(number)
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for file in range(LAYER_BYTES >> 20):
             entry = tarfile.TarInfo(f"layer-{number}/file-{file}")
-            data = source.randbytes(1 << 20) + b"\0" * (1 << 20)
+            data = rng.randbytes(1 << 20) + b"\0" * (1 << 20)
             entry.size = len(data)
             tar.addfile(entry, io.BytesIO(data))
     return buffer.getvalue()
@@ -211,5 +211,5 @@ def _digest(data: bytes) -> str:
     return f"sha256:{hashlib.sha256(data).hexdigest()}"
 
 
-def _entry(kind: str, data: bytes) -> dict[str, object]:
-    return {"mediaType": f"{_MEDIA}{kind}", "digest": _digest(data), "size": len(data)}
+def _descriptor(kind: str, data: bytes) -> dict[str, object]:
+    return {"mediaType": f"{_MEDIA_TYPE_PREFIX}{kind}", "digest": _digest(data), "size": len(data)}

@@ -22,14 +22,14 @@ SECONDS_MAX = 110.0
 async def _pull(runtime: Runtime, image: str) -> float:
     name = parse_name(image)
     sources = [Source(Endpoint(name.registry, plain_http=True), name.repository)]
-    began = time.monotonic()
+    started_s = time.monotonic()
     async with Puller() as puller:
         resolved = await puller.resolve(image, name.reference, sources, host_architecture())
         pulled = await puller.fetch(runtime.images, resolved, lambda *_: None)
     await runtime.images.unpack(pulled.image.manifest_digest)
-    taken = time.monotonic() - began
+    elapsed_s = time.monotonic() - started_s
     await runtime.images.remove(pulled.image.manifest_digest)
-    return taken
+    return elapsed_s
 
 
 async def _run(socket: Path, image: str) -> float:
@@ -45,9 +45,9 @@ async def _run(socket: Path, image: str) -> float:
             await nursery.start(runtime.run)
             with trio.fail_after(SECONDS_MAX):
                 await runtime.wait_healthy()
-                taken = await _pull(runtime, image)
+                elapsed_s = await _pull(runtime, image)
             nursery.cancel_scope.cancel()
-    return taken
+    return elapsed_s
 
 
 def main() -> int:

@@ -41,7 +41,11 @@ Fault = Callable[[FairwaySide, str], contextlib.AbstractContextManager[None]]
 
 @dataclass(frozen=True)
 class Case:
-    """Describes a fault on a host with `role`. The client's `entry` is that "host", an "other" one, or "floating"."""
+    """Describes a fault and the longest outage that it may cause.
+
+    The fault hits a host with `role`. `entry` says where the client connects: to that host ("host"), to another one
+    ("other"), or to the floating address ("floating").
+    """
 
     what: str
     fault: Fault
@@ -101,7 +105,7 @@ def measure(_sides: Sequence[str]) -> Report:
         side.lab.client()
         side.deploy("site", json.dumps({"name": "site", "services": {"web": SERVICE}}))
         for role in ("follower", "leader"):
-            seconds = [_until_replaced(side, role) for _ in range(RUNS)]
+            seconds = [_time_replacement(side, role) for _ in range(RUNS)]
             report.rows.append(_row(f"power cut of the {role}: all tasks ready", seconds, REPLACED_SECONDS_MAX))
         for case in CASES:
             if case.encrypted:
@@ -116,27 +120,27 @@ def measure(_sides: Sequence[str]) -> Report:
     return report
 
 
-def _row(what: str, seconds: list[float], seconds_max: float) -> Row:
-    print(f"{what}: {', '.join(f'{value:.2f}' for value in seconds)} s", file=sys.stderr, flush=True)
+def _row(label: str, seconds: list[float], seconds_max: float) -> Row:
+    print(f"{label}: {', '.join(f'{value:.2f}' for value in seconds)} s", file=sys.stderr, flush=True)
     bar = f"under {seconds_max:g} s in every run"
-    return Row(what, "s", seconds, "", [], "", None, bar, max(seconds) < seconds_max)
+    return Row(label, "s", seconds, "", [], "", None, bar, max(seconds) < seconds_max)
 
 
-def _until_replaced(side: FairwaySide, role: str) -> float:
+def _time_replacement(side: FairwaySide, role: str) -> float:
     wait_balanced(side)
-    other, *_, host = side.lab.hosts()
-    side.fairway("raft", "transfer", host if role == "leader" else other)
-    lost = next(node.meta.id for node in side.nodes() if node.meta.name == host)
+    other_host, *_, host = side.lab.hosts()
+    side.fairway("raft", "transfer", host if role == "leader" else other_host)
+    lost_node_id = next(node.meta.id for node in side.nodes() if node.meta.name == host)
 
-    def replaced() -> bool:
+    def are_replaced() -> bool:
         with contextlib.suppress(LabError):  # there is no leader yet
-            return sum(task.status.ready and task.node_id != lost for task in side.tasks("site")) == REPLICAS
+            return sum(task.status.ready and task.node_id != lost_node_id for task in side.tasks("site")) == REPLICAS
         return False
 
-    began = time.monotonic()
+    started_s = time.monotonic()
     with power_cut(side, host):
-        wait(replaced, "the lost tasks are replaced", WAIT_SECONDS_MAX)
-        return time.monotonic() - began
+        wait(are_replaced, "the lost tasks are replaced", WAIT_SECONDS_MAX)
+        return time.monotonic() - started_s
 
 
 def wait_balanced(side: FairwaySide) -> None:
@@ -149,9 +153,9 @@ def _one_run(side: FairwaySide, case: Case) -> float:
     host = hosts[-1]
     if case.entry == "floating":
         host = next(name for name in hosts if f" {FLOATING}/" in side.lab.run_in(name, ["ip", "address"]).stdout)
-    other = next(name for name in hosts if name != host)
-    side.fairway("raft", "transfer", host if case.role == "leader" else other)
-    address = {"host": side.lab.address(host), "other": side.lab.address(other), "floating": FLOATING}[case.entry]
+    other_host = next(name for name in hosts if name != host)
+    side.fairway("raft", "transfer", host if case.role == "leader" else other_host)
+    address = {"host": side.lab.address(host), "other": side.lab.address(other_host), "floating": FLOATING}[case.entry]
     wait(lambda: not _result(_load(side, address, 1.0))["failed"], "no request fails", WAIT_SECONDS_MAX, POLL_SECONDS)
     with _load(side, address, LOAD_BEFORE_SECONDS + case.seconds_max + 2) as load:
         time.sleep(LOAD_BEFORE_SECONDS)

@@ -28,7 +28,7 @@ HOSTS = {"eu": "host-1", "us": "host-2", "ap": "host-3"}
 DELAY_MS, CALLS, RUNS = sized((40, 20, 3), (40, 2, 1))
 HTTP_PORT = 8000
 TCP_PORT = 9000
-PATIENCE_S = 1.0
+PATIENCE_S = 1.0  # timeout of each call
 FAILOVER_S_MAX = 10.0
 IDLE = {"image": "busybox:1", "init": True, "command": ["sleep", "100000"]}
 EXPORT = {"http": {"port": HTTP_PORT}, "export": {"ports": [HTTP_PORT, TCP_PORT], "failover": True}}
@@ -98,8 +98,8 @@ class _Regions:
         return daemon / "root/run/fairway/netns" / running()[0]
 
     def address(self, name: str) -> str:
-        look = f"until nslookup -type=a {name}.fairway.internal; do sleep 1; done"
-        output = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", look)
+        lookup_script = f"until nslookup -type=a {name}.fairway.internal; do sleep 1; done"
+        output = self.fairway("eu", "exec", "shop/web", "--", "timeout", "20", "sh", "-c", lookup_script)
         return output.rpartition("Address:")[2].strip()
 
 
@@ -109,55 +109,57 @@ def _connect(namespace: Path, address: str, port: int) -> http.client.HTTPConnec
     return connection
 
 
-def _ask(connection: http.client.HTTPConnection) -> str:
+def _get(connection: http.client.HTTPConnection) -> str:
     connection.request("GET", "/")
     return connection.getresponse().read().decode()
 
 
-def _answerer(namespace: Path, address: str, port: int) -> str:
+def _responding_region(namespace: Path, address: str, port: int) -> str:
     """Returns the region that answers on a new connection, or "" if none does."""
     failures = contextlib.suppress(OSError, http.client.HTTPException)
     with failures, contextlib.closing(_connect(namespace, address, port)) as connection:
-        return found if (found := _ask(connection)) in HOSTS else ""
+        region = _get(connection)
+        return region if region in HOSTS else ""
     return ""
 
 
-def _milliseconds(call: Callable[[], str]) -> list[float]:
+def _time_calls_ms(call: Callable[[], str]) -> list[float]:
     wait(lambda: bool(call()), "a call is answered")
-    found = []
+    durations_ms = []
     for _ in range(CALLS):
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         if call():
-            found.append((time.monotonic() - began_s) * 1000)
-    return found
+            durations_ms.append((time.monotonic() - started_s) * 1000)
+    return durations_ms
 
 
 def _latencies(namespace: Path, address: str, port: int) -> dict[str, list[float]]:
-    new = _milliseconds(lambda: _answerer(namespace, address, port))
+    new_connection_ms = _time_calls_ms(lambda: _responding_region(namespace, address, port))
     with contextlib.closing(_connect(namespace, address, port)) as connection:
         connection.sock.settimeout(WAIT_SECONDS_MAX)  # a call on it cannot be tried again
-        return {"a new": new, "an open": _milliseconds(lambda: _ask(connection))}
+        return {"a new": new_connection_ms, "an open": _time_calls_ms(lambda: _get(connection))}
 
 
-def _until_served_elsewhere(regions: _Regions, vip: str) -> float:
+def _time_failover(regions: _Regions, vip: str) -> float:
     """Cuts off the serving region, and returns the seconds until the other answers both HTTP and TCP."""
 
-    answerers: dict[int, str] = {}
+    region_by_port: dict[int, str] = {}
 
-    def serving() -> set[str]:
-        answerers.update({port: _answerer(regions.caller, vip, port) for port in (HTTP_PORT, TCP_PORT)})
-        return set(answerers.values())
+    def serving_regions() -> set[str]:
+        region_by_port.update({port: _responding_region(regions.caller, vip, port) for port in (HTTP_PORT, TCP_PORT)})
+        return set(region_by_port.values())
 
-    wait(lambda: serving() in ({"us"}, {"ap"}), "one region serves")
-    dark = answerers[HTTP_PORT]
-    began_s = time.monotonic()
-    regions.lab.cut(dark)
-    wait(lambda: serving() == {"us", "ap"} - {dark}, "the other region serves")
-    taken_s = time.monotonic() - began_s
+    wait(lambda: serving_regions() in ({"us"}, {"ap"}), "one region serves")
+    cut_region = region_by_port[HTTP_PORT]
+    started_s = time.monotonic()
+    regions.lab.cut(cut_region)
+    wait(lambda: serving_regions() == {"us", "ap"} - {cut_region}, "the other region serves")
+    elapsed_s = time.monotonic() - started_s
     regions.lab.heal()
-    own = regions.address(f"api.shop.{dark}")  # both are equally far, so calls to `vip` need not return to it
-    wait(lambda: _answerer(regions.caller, own, HTTP_PORT) == dark, "the region answers again")
-    return taken_s
+    # Use the region's own VIP: both regions are equally far away, so calls to `vip` need not return to it.
+    region_vip = regions.address(f"api.shop.{cut_region}")
+    wait(lambda: _responding_region(regions.caller, region_vip, HTTP_PORT) == cut_region, "the region answers again")
+    return elapsed_s
 
 
 def measure(_sides: Sequence[str]) -> Report:
@@ -167,13 +169,15 @@ def measure(_sides: Sequence[str]) -> Report:
         lab = stack.enter_context(make_lab(len(HOSTS), build=ROOT, sites=sites, delay_ms=DELAY_MS))
         regions = _Regions(lab, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
         bare = _latencies(regions.namespace("eu"), lab.public_address(HOSTS["us"]), TCP_PORT)
-        imported = regions.address("api.shop.us")
+        remote_vip = regions.address("api.shop.us")
         for kind, port in (("HTTP", HTTP_PORT), ("TCP", TCP_PORT)):
-            for which, own in _latencies(regions.caller, imported, port).items():
-                what = f"{kind}, a call on {which} connection"
-                ratio = quotient(own, bare[which])
-                report.rows.append(Row(what, "ms", own, "bare link", bare[which], "Fairway / bare", ratio))
-        seconds = [_until_served_elsewhere(regions, regions.address("api.shop")) for _ in range(RUNS)]
+            for connection_kind, latencies in _latencies(regions.caller, remote_vip, port).items():
+                label = f"{kind}, a call on {connection_kind} connection"
+                ratio = quotient(latencies, bare[connection_kind])
+                report.rows.append(
+                    Row(label, "ms", latencies, "bare link", bare[connection_kind], "Fairway / bare", ratio)
+                )
+        seconds = [_time_failover(regions, regions.address("api.shop")) for _ in range(RUNS)]
         bar = f"under {FAILOVER_S_MAX:g} s in every run"
         met = max(seconds) < FAILOVER_S_MAX
         report.rows.append(Row("a region goes dark: another serves", "s", seconds, "", [], "", None, bar, met))

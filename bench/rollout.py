@@ -19,7 +19,7 @@ REPLICAS = sized(10, 2)
 PARALLELISM = 2
 COMMAND = ["sleep", "1000000"]
 ORDERS = ("start-first", "stop-first")
-COMPARISONS = (  # what, Fairway's order, Swarm's, whether there is a bar
+COMPARISONS = (  # label, Fairway's update order, Swarm's update order, whether there is a bar
     ("each in the order it has by itself", "start-first", "stop-first", True),
     ("start-first", "start-first", "start-first", True),
     ("stop-first", "stop-first", "stop-first", False),
@@ -41,15 +41,15 @@ class Orchestrator(Protocol):
 
 def time_one(side: Orchestrator, name: str, round: str, order: str) -> tuple[float, float]:
     """Returns the seconds until only tasks of the new round run, from the command's return and from its start."""
-    started = time.monotonic()
+    started_s = time.monotonic()
     side.roll(name, REPLICAS, COMMAND, round, PARALLELISM, order)
-    returned = time.monotonic()
+    returned_s = time.monotonic()
     while (running := side.rounds_running(name)) != {round: REPLICAS}:
-        if time.monotonic() - returned > DONE_SECONDS_MAX:
+        if time.monotonic() - returned_s > DONE_SECONDS_MAX:
             raise LabError(f"after {DONE_SECONDS_MAX:.0f} s tasks of these rounds run: {running}")
         time.sleep(POLL_SECONDS)
     now = time.monotonic()
-    return now - returned, now - started
+    return now - returned_s, now - started_s
 
 
 def measure(sides: Sequence[str]) -> Report:
@@ -69,10 +69,12 @@ def measure(sides: Sequence[str]) -> Report:
             for order in ORDERS:
                 for name, side in orchestrators.items():
                     time.sleep(REST_SECONDS)
-                    returned, started = time_one(side, "rolled", f"{order}-{run}", order)
-                    since_return.setdefault((name, order), []).append(returned)
-                    since_start.setdefault((name, order), []).append(started)
-                    print(f"run {run + 1} of {RUNS}: {name}, {order}: {returned:.2f} s", file=sys.stderr, flush=True)
+                    since_return_s, since_start_s = time_one(side, "rolled", f"{order}-{run}", order)
+                    since_return.setdefault((name, order), []).append(since_return_s)
+                    since_start.setdefault((name, order), []).append(since_start_s)
+                    print(
+                        f"run {run + 1} of {RUNS}: {name}, {order}: {since_return_s:.2f} s", file=sys.stderr, flush=True
+                    )
         for side in orchestrators.values():
             side.remove("rolled")
     return _report(since_return, since_start)
@@ -84,14 +86,16 @@ def _report(
     title = f"A rolling update of {REPLICAS} tasks, {PARALLELISM} at a time, one host, medians of {RUNS} runs"
     report = Report("rollout", title)
     for label, times in (("since the command returned", since_return), ("the command included", since_start)):
-        for what_order, our_order, swarm_order, barred in COMPARISONS:
-            ours = times.get(("fairway", our_order), [])
-            swarm = times.get(("swarm", swarm_order), [])
-            ratio = quotient(swarm, ours)
-            bar = f"at least {SWARM_RATIO_MIN:g}" if barred and times is since_return else ""
+        for comparison, fairway_order, swarm_order, has_bar in COMPARISONS:
+            fairway_values = times.get(("fairway", fairway_order), [])
+            swarm_values = times.get(("swarm", swarm_order), [])
+            ratio = quotient(swarm_values, fairway_values)
+            bar = f"at least {SWARM_RATIO_MIN:g}" if has_bar and times is since_return else ""
             met = ratio >= SWARM_RATIO_MIN if bar and ratio is not None else None
-            what = f"{what_order}, {label}"
-            report.rows.append(Row(what, "s", ours, "swarm", swarm, "swarm / fairway", ratio, bar, met))
+            row_label = f"{comparison}, {label}"
+            report.rows.append(
+                Row(row_label, "s", fairway_values, "swarm", swarm_values, "swarm / fairway", ratio, bar, met)
+            )
     report.notes.append(
         "Until all tasks of the new version run and none of the old. Swarm: Debian's docker.io, single node,\n"
         "--no-resolve-image, offline images, its default bridge only, delay 0. No health checks: Fairway relies\n"

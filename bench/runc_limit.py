@@ -23,9 +23,9 @@ def start_seconds(root: RootFilesystem, count: int, command: list[str], at_a_tim
         (folder / "rootfs").mkdir()
         root.write_to(folder / "rootfs")
         bundles = [_bundle(folder, number, command) for number in range(count)]
-        began = time.monotonic()
+        started_s = time.monotonic()
         _run_all([_runc(folder, "run", "-d", "-b", str(bundle), bundle.name) for bundle in bundles], at_a_time)
-        return time.monotonic() - began
+        return time.monotonic() - started_s
     finally:
         names = [entry.name for entry in folder.glob("state/*") if entry.is_dir()]
         _run_all([_runc(folder, "delete", "--force", name) for name in names], at_a_time)
@@ -52,15 +52,15 @@ def _bundle(folder: Path, number: int, command: list[str]) -> Path:
 
 def _run_all(commands: list[list[str]], at_a_time: int) -> None:
     """Runs the commands, at most `at_a_time` at once. Raises LabError if one fails."""
-    waiting = list(reversed(commands))
+    pending = list(reversed(commands))
     running = list[subprocess.Popen[bytes]]()
-    failed = 0
-    while waiting or running:
-        while waiting and len(running) < at_a_time:
+    failure_count = 0
+    while pending or running:
+        while pending and len(running) < at_a_time:
             # A container inherits these streams, so a pipe would never close.
             running.append(
                 subprocess.Popen(
-                    waiting.pop(),
+                    pending.pop(),
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
@@ -69,7 +69,7 @@ def _run_all(commands: list[list[str]], at_a_time: int) -> None:
         for process in list(running):
             if process.poll() is not None:
                 running.remove(process)
-                failed += process.returncode != 0
+                failure_count += process.returncode != 0
         time.sleep(0.0005)
-    if failed:
-        raise LabError(f"{failed} of {len(commands)} `runc` commands failed; is runc in order on this machine?")
+    if failure_count:
+        raise LabError(f"{failure_count} of {len(commands)} `runc` commands failed; is runc in order on this machine?")

@@ -54,7 +54,7 @@ class Outcome:
     load: list[float]
     stranded: float
     zone_gap_max: int
-    reserved: float  # part of all memory
+    reserved: float  # share of all memory that is reserved
 
 
 def measure(_sides: Sequence[str]) -> Report:
@@ -67,8 +67,8 @@ def measure(_sides: Sequence[str]) -> Report:
         size = f"{tasks:,} tasks on {hosts:,} hosts"
         for peer, per_s, bar in (("SwarmKit", SWARMKIT_PER_S, BAR_PER_S), ("Nomad", NOMAD_PER_S, 0.0)):
             rate = statistics.median(rates)
-            wanted = f"at least {bar:,.0f}/s" if bar and hosts == 1_000 else ""
-            met = rate >= bar if wanted else None
+            bar_text = f"at least {bar:,.0f}/s" if bar and hosts == 1_000 else ""
+            met = rate >= bar if bar_text else None
             report.rows.append(
                 Row(
                     size,
@@ -78,7 +78,7 @@ def measure(_sides: Sequence[str]) -> Report:
                     [per_s],
                     "Fairway / it",
                     rate / per_s,
-                    wanted,
+                    bar_text,
                     met,
                 )
             )
@@ -95,41 +95,48 @@ def measure(_sides: Sequence[str]) -> Report:
 
 def run(host_count: int, task_count: int) -> Outcome:
     """Runs one pass. The placements are deterministic."""
-    chance = random.Random(1)
-    nodes = [_node(number, chance) for number in range(host_count)]
+    rng = random.Random(1)
+    nodes = [_node(number, rng) for number in range(host_count)]
     tasks = [_task(number) for number in range(task_count)]
     gc.collect()
-    started = time.process_time()
+    started_s = time.process_time()
     scheduler = Scheduler(nodes, [])
-    where = [scheduler.place(Candidate(task, IMAGE)).node for task in tasks]
-    seconds = time.process_time() - started
-    placed = [(task, node) for task, node in zip(tasks, where, strict=True) if node is not None]
-    cpu = {node.meta.id: node.description.cpu_millis for node in nodes}
-    memory = {node.meta.id: node.description.memory_bytes for node in nodes}
+    assigned_nodes = [scheduler.place(Candidate(task, IMAGE)).node for task in tasks]
+    seconds = time.process_time() - started_s
+    placed = [(task, node) for task, node in zip(tasks, assigned_nodes, strict=True) if node is not None]
+    free_cpu = {node.meta.id: node.description.cpu_millis for node in nodes}
+    free_memory = {node.meta.id: node.description.memory_bytes for node in nodes}
     for task, node in placed:
-        cpu[node.meta.id] -= task.spec.resources.cpu_reserved_millis
-        memory[node.meta.id] -= task.spec.resources.memory_reserved_bytes
-    assert min(cpu.values()) >= 0 and min(memory.values()) >= 0
+        free_cpu[node.meta.id] -= task.spec.resources.cpu_reserved_millis
+        free_memory[node.meta.id] -= task.spec.resources.memory_reserved_bytes
+    assert min(free_cpu.values()) >= 0 and min(free_memory.values()) >= 0
     total_cpu = sum(node.description.cpu_millis for node in nodes)
     total_memory = sum(node.description.memory_bytes for node in nodes)
     load = [
         1
         - min(
-            cpu[node.meta.id] / node.description.cpu_millis,
-            memory[node.meta.id] / node.description.memory_bytes,
+            free_cpu[node.meta.id] / node.description.cpu_millis,
+            free_memory[node.meta.id] / node.description.memory_bytes,
         )
         for node in nodes
     ]
-    stranded = [key for key in cpu if cpu[key] < MEDIAN_CPU_MILLIS or memory[key] < MEDIAN_MEMORY_BYTES]
-    parts = (sum(cpu[key] for key in stranded) / total_cpu, sum(memory[key] for key in stranded) / total_memory)
-    free = (sum(cpu.values()) / total_cpu, sum(memory.values()) / total_memory)
+    stranded = [
+        node_id
+        for node_id in free_cpu
+        if free_cpu[node_id] < MEDIAN_CPU_MILLIS or free_memory[node_id] < MEDIAN_MEMORY_BYTES
+    ]
+    stranded_shares = (
+        sum(free_cpu[node_id] for node_id in stranded) / total_cpu,
+        sum(free_memory[node_id] for node_id in stranded) / total_memory,
+    )
+    free_shares = (sum(free_cpu.values()) / total_cpu, sum(free_memory.values()) / total_memory)
     return Outcome(
         seconds,
         len(placed),
         load,
-        sum(parts) / max(sum(free), 1e-9),
+        sum(stranded_shares) / max(sum(free_shares), 1e-9),
         _zone_gap_max(placed),
-        1 - sum(memory.values()) / total_memory,
+        1 - sum(free_memory.values()) / total_memory,
     )
 
 
@@ -142,13 +149,13 @@ def _zone_gap_max(placed: Sequence[tuple[objects.Task, objects.Node]]) -> int:
     return max((max(zones.values()) - min(zones.values()) for zones in counts.values()), default=0)
 
 
-def _node(number: int, chance: random.Random) -> objects.Node:
-    cpu_millis, memory_bytes = chance.choice(HOST_SIZES)
+def _node(number: int, rng: random.Random) -> objects.Node:
+    cpu_millis, memory_bytes = rng.choice(HOST_SIZES)
     zone = number % ZONES
     labels = {
         "zone": str(zone),
         "rack": f"{zone}-{number // ZONES % RACKS_OF_ZONE}",
-        "disk": "ssd" if chance.random() < 0.5 else "hdd",
+        "disk": "ssd" if rng.random() < 0.5 else "hdd",
     }
     return objects.Node(
         meta=objects.Meta(id=f"node{number}", name=f"host-{number:05d}", labels=labels),

@@ -11,4 +11,5 @@ VARIABLE = "FAIRWAY_BENCH_SHORT"
 
 
 def sized(full: T, tiny: T) -> T:
+    """Returns `full`, or `tiny` in a smoke test."""
     return tiny if os.environ.get(VARIABLE) else full

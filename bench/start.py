@@ -25,14 +25,14 @@ from lab.images import base_root
 from lab.layout import LabError
 
 AT_A_TIME = (1, 4, 8)
-BAR_AT = 4
+BAR_AT = 4  # the parallelism at which the results have bars
 COUNT = sized(40, 2)
 COMMAND = ["sleep", "1000000"]
 RUNS = sized(3, 1)
 READY_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.1
 SETTLE_SECONDS = sized(4.0, 0.1)
-SHARES_MIN = {"containerd": 0.7, "runc": 0.19}  # of the peer's rate
+SHARES_MIN = {"containerd": 0.7, "runc": 0.19}  # Fairway's rate / the peer's
 RUNC = "runc run -d"
 DOCKER_CALLERS = 4
 APP = "start"
@@ -82,12 +82,12 @@ def measure(sides: Sequence[str], widths: Sequence[int] = AT_A_TIME) -> Report:
 
 def _fairway_seconds(side: FairwaySide) -> float:
     """Returns the seconds from the request until all tasks are ready, and then removes them."""
-    began = time.monotonic()
+    started_s = time.monotonic()
     _scale(side, COUNT)
-    taken = time.monotonic() - began
+    elapsed_s = time.monotonic() - started_s
     side.scale(APP, 0)
     _wait(side, 0)
-    return taken
+    return elapsed_s
 
 
 def _scale(side: FairwaySide, count: int) -> None:
@@ -113,14 +113,14 @@ def _docker_run(docker: Swarm) -> None:
 def _memory(pids: Callable[[], dict[str, list[int]]], start: Callable[[], None]) -> tuple[float, float]:
     """Returns the MB per container that COUNT containers add to the daemons and shims, and to the kernel."""
     time.sleep(SETTLE_SECONDS)
-    processes = pss_mb(_all(pids()))
-    kernel = kernel_mb()
+    processes_before_mb = pss_mb(_overhead_pids(pids()))
+    kernel_before_mb = kernel_mb()
     start()
     time.sleep(SETTLE_SECONDS)
-    return (pss_mb(_all(pids())) - processes) / COUNT, (kernel_mb() - kernel) / COUNT
+    return (pss_mb(_overhead_pids(pids())) - processes_before_mb) / COUNT, (kernel_mb() - kernel_before_mb) / COUNT
 
 
-def _all(pids: dict[str, list[int]]) -> list[int]:
+def _overhead_pids(pids: dict[str, list[int]]) -> list[int]:
     """Returns the ids of the daemons and shims. It omits the containers, which are the same on every side."""
     kinds = ("fairwayd", "dockerd", "containerd", "shims", "docker-proxy")
     return [pid for kind in kinds for pid in pids.get(kind, [])]
@@ -134,19 +134,23 @@ def _report(rates: Rates, memory: Memory) -> Report:
     report = Report("start", f"{COUNT} containers on one host, from the request until all are ready, {RUNS} runs")
     for peer, peer_name in (("containerd", "containerd alone"), ("runc", RUNC)):
         for at_a_time in AT_A_TIME:
-            ours = rates.get(("fairway", at_a_time), [])
-            theirs = rates.get((peer, at_a_time), [])
-            share = quotient(ours, theirs)
+            fairway_rates = rates.get(("fairway", at_a_time), [])
+            peer_rates = rates.get((peer, at_a_time), [])
+            share = quotient(fairway_rates, peer_rates)
             bar = f"at least {SHARES_MIN[peer]:g}" if at_a_time == BAR_AT else ""
             met = share >= SHARES_MIN[peer] if bar and share is not None else None
-            what = f"{at_a_time} at a time"
-            report.rows.append(Row(what, "containers/s", ours, peer_name, theirs, f"fairway / {peer}", share, bar, met))
-    for position, what in enumerate(("daemons and shims, a container", "kernel, a container")):
-        mine, other = ([found[position]] if (found := memory.get(name)) else [] for name in ("fairway", "docker"))
+            label = f"{at_a_time} at a time"
+            report.rows.append(
+                Row(label, "containers/s", fairway_rates, peer_name, peer_rates, f"fairway / {peer}", share, bar, met)
+            )
+    for position, label in enumerate(("daemons and shims, a container", "kernel, a container")):
+        fairway_mb, docker_mb = (
+            [usage[position]] if (usage := memory.get(name)) else [] for name in ("fairway", "docker")
+        )
         bar = "below Docker's" if position == 0 else ""
-        met = mine[0] < other[0] if bar and mine and other else None
-        ratio = quotient(other, mine)
-        report.rows.append(Row(what, "MB", mine, "docker", other, "docker / fairway", ratio, bar, met))
+        met = fairway_mb[0] < docker_mb[0] if bar and fairway_mb and docker_mb else None
+        ratio = quotient(docker_mb, fairway_mb)
+        report.rows.append(Row(label, "MB", fairway_mb, "docker", docker_mb, "docker / fairway", ratio, bar, met))
     report.notes.append(
         "Fairway's containers have an address, names, logs and a place behind a VIP; containerd's and runc's have an\n"
         "empty network, and containerd's a shim each. Memory: PSS that the containers add, without the processes in\n"

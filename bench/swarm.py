@@ -37,18 +37,25 @@ class Swarm(Dockerd):
         layer.write_bytes(self._root.layer())
         self.docker("import", str(layer), IMAGE)
 
-    def create(self, name: str, count: int, command: list[str], more: Sequence[str] = ()) -> None:
-        """Runs `docker service create` with `more` options, and returns as soon as the service exists."""
+    def create(self, name: str, count: int, command: list[str], extra_options: Sequence[str] = ()) -> None:
+        """Runs `docker service create` with `extra_options` options, and returns as soon as the service exists."""
         options = ["--detach", "--no-resolve-image", "--stop-grace-period", "0s", "--replicas", str(count)]
-        self.docker("service", "create", "--name", name, *options, *more, IMAGE, *command)
+        self.docker("service", "create", "--name", name, *options, *extra_options, IMAGE, *command)
 
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
         """Creates the service, or updates it, so that its tasks have `round` in their environment."""
-        how = ["--detach", "--no-resolve-image", "--update-parallelism", str(parallelism), "--update-order", order]
+        update_options = [
+            "--detach",
+            "--no-resolve-image",
+            "--update-parallelism",
+            str(parallelism),
+            "--update-order",
+            order,
+        ]
         if self.get(f"/services?filters={urllib.parse.quote(json.dumps({'name': {name: True}}))}"):
-            self.docker("service", "update", *how, "--env-add", f"ROUND={round}", name)
+            self.docker("service", "update", *update_options, "--env-add", f"ROUND={round}", name)
             return
-        options = [*how, "--stop-grace-period", "0s", "--replicas", str(count), "--env", f"ROUND={round}"]
+        options = [*update_options, "--stop-grace-period", "0s", "--replicas", str(count), "--env", f"ROUND={round}"]
         self.docker("service", "create", "--name", name, *options, IMAGE, *command)
 
     def rounds_running(self, name: str) -> dict[str, int]:
@@ -59,8 +66,8 @@ class Swarm(Dockerd):
 
     def running_count(self, name: str) -> int:
         """Counts the service's tasks that the manager reports as running."""
-        wanted = urllib.parse.quote(json.dumps({"service": {name: True}, "desired-state": {"running": True}}))
-        return sum(task["Status"]["State"] == "running" for task in self.get(f"/tasks?filters={wanted}"))
+        filters = urllib.parse.quote(json.dumps({"service": {name: True}, "desired-state": {"running": True}}))
+        return sum(task["Status"]["State"] == "running" for task in self.get(f"/tasks?filters={filters}"))
 
     def remove(self, name: str) -> None:
         """Removes the service and waits until its containers are gone."""
@@ -73,12 +80,12 @@ class Swarm(Dockerd):
 
     def daemon_pids(self) -> dict[str, list[int]]:
         """Returns this machine's process ids for "dockerd", "containerd" and "shims"."""
-        found: dict[str, list[int]] = {"dockerd": [], "containerd": [], "shims": []}
+        pids: dict[str, list[int]] = {"dockerd": [], "containerd": [], "shims": []}
         for pid in namespace_pids(self.first_process).values():
             try:
                 name = Path(f"/proc/{pid}/comm").read_text().strip()
             except OSError:  # a health check's process has ended
                 continue
             kind = "shims" if name.startswith("containerd-shim") else name
-            found.setdefault(kind, []).append(pid)
-        return found
+            pids.setdefault(kind, []).append(pid)
+        return pids

@@ -16,12 +16,12 @@ from pathlib import Path
 class Row:
     """Holds the runs of one quantity for Fairway and for a peer. The table shows their medians."""
 
-    what: str  # "10 tasks running"
-    unit: str  # "s", "tasks/s", "MB"
+    what: str  # the row's label, such as "10 tasks running"
+    unit: str  # such as "s", "tasks/s" or "MB"
     fairway: list[float]
     peer_name: str
     peer: list[float]
-    ratio_name: str  # "Swarm's time / Fairway's"
+    ratio_name: str  # such as "Swarm's time / Fairway's"
     ratio: float | None
     bar: str = ""  # the target, as text; empty if the row is only informative
     met: bool | None = None  # None: there is no bar, or one side was not measured
@@ -60,8 +60,8 @@ class Report:
             ratio = "-" if row.ratio is None else f"{row.ratio:.2f}"
             verdict = {True: "met", False: "MISSED", None: "not measured" if row.bar else ""}[row.met]
             peer = f"{row.peer_name} {shown(row.peer)}"
-            what = f"{row.ratio_name}: {ratio}" if row.ratio_name else ratio
-            lines.append([row.what, row.unit, shown(row.fairway), "|", peer, what, row.bar, verdict])
+            ratio_cell = f"{row.ratio_name}: {ratio}" if row.ratio_name else ratio
+            lines.append([row.what, row.unit, shown(row.fairway), "|", peer, ratio_cell, row.bar, verdict])
         return "\n".join([self.title, "", *aligned(lines), "", *self.notes])
 
 
@@ -75,13 +75,13 @@ def shown(values: Sequence[float]) -> str:
     """Formats the median, with the range if there are several values."""
     if not values:
         return "-"
-    middle = statistics.median(values)
+    median = statistics.median(values)
     spread = f" ({min(values):.2f}..{max(values):.2f})" if len(values) > 1 else ""
-    return f"{middle:.2f}{spread}"
+    return f"{median:.2f}{spread}"
 
 
-def quotient(above: Sequence[float], below: Sequence[float]) -> float | None:
+def quotient(numerators: Sequence[float], denominators: Sequence[float]) -> float | None:
     """Returns the ratio of the medians, or None if a side was not measured."""
-    if not above or not below or statistics.median(below) == 0:
+    if not numerators or not denominators or statistics.median(denominators) == 0:
         return None
-    return statistics.median(above) / statistics.median(below)
+    return statistics.median(numerators) / statistics.median(denominators)

@@ -32,8 +32,8 @@ def change_times(
     routes = app.services["near"].http.routes
     while len(routes) < ROUTES:
         routes.add(hosts=[f"site-{len(routes)}.test"])
-    plain = [route for route in routes if not route.HasField("tls")]
-    found: dict[str, list[float]] = {"commit": [], "call": []}
+    plain_routes = [route for route in routes if not route.HasField("tls")]
+    delays_ms: dict[str, list[float]] = {"commit": [], "call": []}
     deadline = time.monotonic() + SECONDS_MAX
     with (
         grpc.insecure_channel(f"unix:{side.lab.socket('host-1')}") as channel,
@@ -41,35 +41,36 @@ def change_times(
     ):
         control = control_pb2_grpc.ControlStub(channel)
         for number in range(count + 1):
-            route = plain[number % len(plain)]
+            route = plain_routes[number % len(plain_routes)]
             route.response_headers.set[_HEADER] = str(number)
-            called = time.time()
+            called_s = time.time()
             try:
                 reply = control.DeployApp(control_pb2.DeployAppRequest(app=app), timeout=WAIT_SECONDS_MAX)
             except grpc.RpcError as error:
                 raise LabError(f"change {number} failed: {error}") from error
             # Polling during the call would take CPU from the leader.
-            watching = [threads.submit(_seen_at, way, route.hosts[0], str(number)) for way in hosts]
-            seen = max(future.result() for future in watching)
-            proposed = reply.app.meta.updated_unix_ms / 1000
-            if not called - 0.001 <= proposed <= seen:
+            futures = [threads.submit(_seen_at, target, route.hosts[0], str(number)) for target in hosts]
+            seen_s = max(future.result() for future in futures)
+            proposed_s = reply.app.meta.updated_unix_ms / 1000
+            if not called_s - 0.001 <= proposed_s <= seen_s:
                 raise LabError(f"change {number} has a time outside its call; was the clock set?")
             if number:  # the first one adds the routes
-                found["commit"].append((seen - proposed) * 1000)
-                found["call"].append((seen - called) * 1000)
+                delays_ms["commit"].append((seen_s - proposed_s) * 1000)
+                delays_ms["call"].append((seen_s - called_s) * 1000)
                 if time.monotonic() > deadline:
                     break
-    return found
+    return delays_ms
 
 
-def _seen_at(way: LoadTarget, host: str, value: str) -> float:
-    with closing(way.connect(host)) as connection:
+def _seen_at(target: LoadTarget, host: str, value: str) -> float:
+    """Polls a host until its response has the new header value, and returns that time."""
+    with closing(target.connect(host)) as connection:
 
-        def changed() -> bool:
+        def has_changed() -> bool:
             connection.request("GET", "/")
             response = connection.getresponse()
             response.read()
             return response.status == 200 and response.getheader(_HEADER) == value
 
-        wait(changed, f"change {value} at {way.address}", poll_seconds=POLL_SECONDS)
+        wait(has_changed, f"change {value} at {target.address}", poll_seconds=POLL_SECONDS)
         return time.time()

@@ -21,7 +21,7 @@ from bench.size import sized
 from lab.layout import LabError
 from net.netlink.namespaces import within_namespace
 
-AT_ONCE = 32  # requests
+AT_ONCE = 32  # concurrent requests
 HTTP2_CONNECTIONS = 8
 
 PLAIN = "HTTP/1.1"
@@ -31,10 +31,12 @@ HTTP2 = "HTTP/2"
 
 @dataclass(frozen=True)
 class LoadTarget:
+    """Describes one path from a client to the backend, usually through a proxy."""
+
     network: Path  # the client's namespace
     address: str
     port: int
-    pids: Sequence[int] = ()  # of the proxies on it
+    pids: Sequence[int] = ()  # the proxies between the client and the backend
     protocol: str = PLAIN
 
     def connect(self, host: str = HOST_NAME) -> http.client.HTTPConnection:
@@ -51,6 +53,7 @@ class LoadTarget:
         return connection
 
     def answers(self) -> bool:
+        """Returns whether a request on this path gets the backend's response."""
         try:
             with closing(self.connect(HOST_NAME if self.protocol == PLAIN else SECURE_NAME)) as connection:
                 connection.request("GET", "/")
@@ -58,33 +61,34 @@ class LoadTarget:
         except (OSError, http.client.HTTPException):
             return False
 
-    def load(self, seconds: float, cores: str, *more: str) -> list[str]:
-        shape = ["--h1", f"-c{AT_ONCE}"]
+    def load(self, seconds: float, cores: str, *extra_options: str) -> list[str]:
+        """Returns the h2load command that loads this path for `seconds`, pinned to `cores`."""
+        concurrency = ["--h1", f"-c{AT_ONCE}"]
         if self.protocol == HTTP2:
-            shape = ["--npn-list=h2", f"-c{HTTP2_CONNECTIONS}", f"-m{AT_ONCE // HTTP2_CONNECTIONS}"]
-        amount = sized(f"-D{seconds * 1000:.0f}ms", f"-n{AT_ONCE}")  # a busy machine may answer nothing in that time
-        options = [*shape, amount, f"--connect-to={self.address}:{self.port}", *more]
-        place = ["nsenter", f"--net={self.network}", "taskset", "-c", cores]
+            concurrency = ["--npn-list=h2", f"-c{HTTP2_CONNECTIONS}", f"-m{AT_ONCE // HTTP2_CONNECTIONS}"]
+        limit = sized(f"-D{seconds * 1000:.0f}ms", f"-n{AT_ONCE}")  # a busy machine may answer nothing in that time
+        options = [*concurrency, limit, f"--connect-to={self.address}:{self.port}", *extra_options]
+        prefix = ["nsenter", f"--net={self.network}", "taskset", "-c", cores]
         url = f"http://{HOST_NAME}/" if self.protocol == PLAIN else f"https://{SECURE_NAME}/"
-        return [*place, *from_debian("usr/bin/h2load", "nghttp2-client"), *options, url]
+        return [*prefix, *from_debian("usr/bin/h2load", "nghttp2-client"), *options, url]
 
 
-def figures(name: str, way: LoadTarget, seconds: float, cores: str) -> dict[str, float]:
+def figures(name: str, target: LoadTarget, seconds: float, cores: str) -> dict[str, float]:
     """Runs the load, and returns its figures. Raises LabError if a request fails, since fast errors would look good."""
     with tempfile.NamedTemporaryFile("r") as log:
-        before = user_and_kernel_seconds(way.pids)
-        output = output_of(way.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
-        after = user_and_kernel_seconds(way.pids)
+        cpu_before = user_and_kernel_seconds(target.pids)
+        output = output_of(target.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")
+        cpu_after = user_and_kernel_seconds(target.pids)
         times_ms = sorted(int(line.split()[2]) / 1000 for line in log)
     rate = re.search(r"(?s)([\d.]+) req/s.* 0 failed, 0 errored.* 0 3xx, 0 4xx, 0 5xx", output)
     if not rate or not times_ms:
         raise LabError(f"requests through {name} failed: {output}")
-    found = {f"p{rank}": times_ms[len(times_ms) * rank // 100] for rank in (50, 99)}
-    user, kernel = ((end - start) / len(times_ms) * 1e6 for start, end in zip(before, after, strict=True))
-    return found | {"rate": float(rate[1]), "user": user, "kernel": kernel, "memory": pss_mb(way.pids)}
+    percentiles = {f"p{rank}": times_ms[len(times_ms) * rank // 100] for rank in (50, 99)}
+    user, kernel = ((end - start) / len(times_ms) * 1e6 for start, end in zip(cpu_before, cpu_after, strict=True))
+    return percentiles | {"rate": float(rate[1]), "user": user, "kernel": kernel, "memory": pss_mb(target.pids)}
 
 
-def profile(way: LoadTarget, seconds: float, cores: str, file: Path) -> str:
+def profile(target: LoadTarget, seconds: float, cores: str, file: Path) -> str:
     """Returns the shares of the proxy's CPU time by binary, or the reason why there is no profile.
 
     The profile by function is written to `file`. Envoy's binary is stripped, so it shows only addresses.
@@ -92,9 +96,9 @@ def profile(way: LoadTarget, seconds: float, cores: str, file: Path) -> str:
     if not shutil.which("perf"):
         return "none; it needs perf (Debian: linux-perf)"
     data = file.with_suffix(".data")
-    record = ["perf", "record", "-NB", "-e", "cpu-clock", "-o", str(data), "-p", ",".join(map(str, way.pids))]
+    record = ["perf", "record", "-NB", "-e", "cpu-clock", "-o", str(data), "-p", ",".join(map(str, target.pids))]
     try:
-        output_of([*record, "--", *way.load(seconds, cores)], "perf record")
+        output_of([*record, "--", *target.load(seconds, cores)], "perf record")
         output = output_of(["perf", "report", "-i", str(data), "--stdio", "-qn", "--sort", "dso,symbol"], "perf report")
     except LabError as error:
         return f"none; {error}"
@@ -104,5 +108,5 @@ def profile(way: LoadTarget, seconds: float, cores: str, file: Path) -> str:
     samples: Counter[str] = Counter()
     for count, binary in re.findall(r"% +(\d+) +(\S+)", output):
         samples[binary] += int(count)
-    shares = ", ".join(f"{part} {count / samples.total():.0%}" for part, count in samples.most_common(3))
+    shares = ", ".join(f"{name} {count / samples.total():.0%}" for name, count in samples.most_common(3))
     return f"{shares} ({samples.total()} samples)"

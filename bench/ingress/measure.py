@@ -40,7 +40,7 @@ from spec.http.service import HTTP_PORT, HTTPS_PORT, PROXY_PROGRAM
 RUNS, UPLOADS, CHANGES = sized((7, 3, 200), (1, 1, 5))
 SECONDS = 0.7
 WARM_UP_SECONDS = 0.3
-RATE_SHARES_MIN = {"envoy+": 0.9, "traefik+": 1.0, "caddy+": 1.0}  # of the peers that do the same job
+RATE_SHARES_MIN = {"envoy+": 0.9, "traefik+": 1.0, "caddy+": 1.0}  # Fairway's rate / that of equivalent peers
 UPLOAD_SHARE_MIN = 0.8
 CHANGE_MS_MAX = 300
 MESH = "mesh mTLS"
@@ -54,13 +54,13 @@ FIGURES = {
     "kernel": ("proxy CPU, kernel", "µs/request"),
     "memory": ("proxy memory", "MB"),
 }
-Ways = dict[tuple[str, str], LoadTarget]  # by the title of their rows, and the proxy
-Found = dict[tuple[str, str], list[dict[str, float]]]  # the figures of each run
+Ways = dict[tuple[str, str], LoadTarget]  # keyed by (protocol or MESH, proxy name)
+Found = dict[tuple[str, str], list[dict[str, float]]]  # the figures of each run, with the same keys
 
 
 def measure(sides: Sequence[str]) -> Report:
     cores = sorted(os.sched_getaffinity(0))
-    others = ",".join(map(str, cores[:-1] or cores))  # for the client and the backend; the last is the proxy's
+    client_cores = ",".join(map(str, cores[:-1] or cores))  # for the client and the backend; the last is the proxy's
     report = Report("ingress", f"{AT_ONCE} requests at once on open connections, 1 KiB from nginx")
     peers = [name for name in NAMES if name.rstrip("+") in sides]
     if "traefik" in peers:
@@ -72,22 +72,22 @@ def measure(sides: Sequence[str]) -> Report:
     ):
         lab = side.lab
         _use_one_thread(side)
-        side.deploy("ingress", _app(others))
+        side.deploy("ingress", _app(client_cores))
         hosts = [LoadTarget(lab.client_namespace(lab.client()), lab.address(host), HTTP_PORT) for host in lab.hosts()]
-        wait(lambda: all(way.answers() for way in hosts), "every host serves the route", START_SECONDS_MAX)
-        with _proxies(side, hosts[0], peers, Path(folder)) as ways:
-            _pin(ways.values(), cores[-1:])
-            found = _turns(ways, others)
+        wait(lambda: all(target.answers() for target in hosts), "every host serves the route", START_SECONDS_MAX)
+        with _proxies(side, hosts[0], peers, Path(folder)) as targets:
+            _pin(targets.values(), cores[-1:])
+            results = _measure_in_turns(targets, client_cores)
             for name in ("fairway", "envoy"):
-                if (PLAIN, name) not in ways:
+                if (PLAIN, name) not in targets:
                     continue
-                shares = profile(ways[PLAIN, name], SECONDS, others, PROFILES / f"{name}.txt")
+                shares = profile(targets[PLAIN, name], SECONDS, client_cores, PROFILES / f"{name}.txt")
                 report.notes.append(f"Profile of {NAMES.get(name, 'Fairway')}: {shares}.")
-            _pin(ways.values(), cores)
-        found |= _turns(_between_tasks(side), others)
+            _pin(targets.values(), cores)
+        results |= _measure_in_turns(_mesh_targets(side), client_cores)
         uploads = upload_rates(hosts[0].network, _network(lab, "host-1"), UPLOADS, Path(folder))
-        times = change_times(side, parse(_app(others), "ingress.yaml", Path(folder), {}).spec, hosts, CHANGES)
-    report.rows = [*_load_rows(found), _upload_row(uploads), *_change_rows(times)]
+        times = change_times(side, parse(_app(client_cores), "ingress.yaml", Path(folder), {}).spec, hosts, CHANGES)
+    report.rows = [*_load_rows(results), _upload_row(uploads), *_change_rows(times)]
     report.notes += [
         f"Profiles by function are in {PROFILES}.",
         f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without client and backend. Memory is PSS,",
@@ -131,14 +131,14 @@ def _network(lab: Lab, host: str) -> Path:
     return Path(f"/proc/{lab.process_ids(host)['fairwayd']}/ns/net")
 
 
-def _envoy(lab: Lab, host: str) -> list[int]:
-    if not (found := programs_beside(lab.process_ids(host)["fairwayd"], PROXY_PROGRAM)):
+def _envoy_pids(lab: Lab, host: str) -> list[int]:
+    if not (pids := programs_beside(lab.process_ids(host)["fairwayd"], PROXY_PROGRAM)):
         raise LabError(f"no proxy runs on {host}")
-    return found
+    return pids
 
 
-def _pin(ways: Iterable[LoadTarget], cores: Sequence[int]) -> None:
-    for pid in (pid for way in ways for pid in way.pids):
+def _pin(targets: Iterable[LoadTarget], cores: Sequence[int]) -> None:
+    for pid in (pid for target in targets for pid in target.pids):
         for thread in Path(f"/proc/{pid}/task").iterdir():
             with contextlib.suppress(ProcessLookupError):
                 os.sched_setaffinity(int(thread.name), cores)
@@ -146,80 +146,91 @@ def _pin(ways: Iterable[LoadTarget], cores: Sequence[int]) -> None:
 
 @contextlib.contextmanager
 def _proxies(side: FairwaySide, host: LoadTarget, peers: Sequence[str], folder: Path) -> Iterator[Ways]:
-    ways: Ways = {}
+    targets: Ways = {}
 
     def add(name: str, pids: Sequence[int], ports: Mapping[str, int]) -> None:
         for protocol, port in ports.items():
-            ways[protocol, name] = LoadTarget(host.network, host.address, port, pids, protocol)
-            wait(ways[protocol, name].answers, f"{name} answers {protocol}")
+            targets[protocol, name] = LoadTarget(host.network, host.address, port, pids, protocol)
+            wait(targets[protocol, name].answers, f"{name} answers {protocol}")
 
-    add("fairway", _envoy(side.lab, "host-1"), {PLAIN: HTTP_PORT, HTTPS: HTTPS_PORT, HTTP2: HTTPS_PORT})
+    add("fairway", _envoy_pids(side.lab, "host-1"), {PLAIN: HTTP_PORT, HTTPS: HTTPS_PORT, HTTP2: HTTPS_PORT})
     backend = next(task.address for task in side.tasks("ingress") if task.service == "near")
-    enter = ["nsenter", f"--net={_network(side.lab, 'host-1')}"]
+    nsenter = ["nsenter", f"--net={_network(side.lab, 'host-1')}"]
     write_certificate(folder)
     with contextlib.ExitStack() as stack:
         for port, name in enumerate(peers, start=8081):
             log = folder / f"{name}.log"
-            process = stack.enter_context(running([*enter, *peer_command(name, port, backend, folder)], log))
-            secure = dict.fromkeys((HTTPS, HTTP2) if name in WITH_TLS else (), port + TLS_PORT_OFFSET)
+            process = stack.enter_context(running([*nsenter, *peer_command(name, port, backend, folder)], log))
+            tls_ports = dict.fromkeys((HTTPS, HTTP2) if name in WITH_TLS else (), port + TLS_PORT_OFFSET)
             try:
-                add(name, [process.pid], {PLAIN: port, **secure})
+                add(name, [process.pid], {PLAIN: port, **tls_ports})
             except LabError as error:
                 raise LabError(f"{error}: {log.read_text(errors='replace')[-500:]}") from None
-        yield dict(sorted(ways.items(), key=lambda item: item[0][0]))  # keeps compared proxies adjacent
+        yield dict(sorted(targets.items(), key=lambda item: item[0][0]))  # keeps compared proxies adjacent
 
 
-def _between_tasks(side: FairwaySide) -> Ways:
+def _mesh_targets(side: FairwaySide) -> Ways:
     lab = side.lab
     tasks = {task.service: task for task in side.tasks("ingress")}
     network = Path(f"/proc/{lab.process_ids('host-1')['fairwayd']}/root/run/fairway/netns/{tasks['caller'].meta.id}")
-    pids = {"mesh": _envoy(lab, "host-1") + _envoy(lab, "host-2"), "plain": []}
-    ways = {(MESH, name): LoadTarget(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
-    wait(lambda: all(way.answers() for way in ways.values()), "tasks reach each other")
-    return ways
+    pids = {"mesh": _envoy_pids(lab, "host-1") + _envoy_pids(lab, "host-2"), "plain": []}
+    targets = {(MESH, name): LoadTarget(network, tasks[name].vip, BACKEND_PORT, pids[name]) for name in pids}
+    wait(lambda: all(target.answers() for target in targets.values()), "tasks reach each other")
+    return targets
 
 
-def _turns(ways: Ways, cores: str) -> Found:
-    found: Found = {key: [] for key in ways}
-    for key, way in ways.items():
-        figures(" ".join(key), way, WARM_UP_SECONDS, cores)
+def _measure_in_turns(targets: Ways, cores: str) -> Found:
+    results: Found = {key: [] for key in targets}
+    for key, target in targets.items():
+        figures(" ".join(key), target, WARM_UP_SECONDS, cores)
     for run in range(RUNS):
-        for key, way in ways.items():
-            found[key].append(figures(" ".join(key), way, SECONDS, cores))
-        print(f"{len(ways)} ways: run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
-    return found
+        for key, target in targets.items():
+            results[key].append(figures(" ".join(key), target, SECONDS, cores))
+        print(f"{len(targets)} ways: run {run + 1} of {RUNS} is done", file=sys.stderr, flush=True)
+    return results
 
 
-def _load_rows(found: Found) -> Iterator[Row]:
+def _load_rows(results: Found) -> Iterator[Row]:
     for title, peers in ((PLAIN, list(NAMES)), (HTTPS, WITH_TLS), (HTTP2, WITH_TLS), (MESH, ["plain"])):
-        own = "mesh" if title == MESH else "fairway"
-        for figure, (what, unit) in FIGURES.items():
+        fairway_name = "mesh" if title == MESH else "fairway"
+        for figure, (label, unit) in FIGURES.items():
             for peer in peers:
-                ours, theirs = ([run[figure] for run in found.get((title, proxy), ())] for proxy in (own, peer))
-                least = RATE_SHARES_MIN.get(peer, 0) if figure == "rate" else 0
-                yield _row(f"{title}: {what}", unit, ours, NAMES.get(peer, peer), theirs, least)
+                fairway_values, peer_values = (
+                    [run[figure] for run in results.get((title, proxy), ())] for proxy in (fairway_name, peer)
+                )
+                ratio_min = RATE_SHARES_MIN.get(peer, 0) if figure == "rate" else 0
+                yield _row(f"{title}: {label}", unit, fairway_values, NAMES.get(peer, peer), peer_values, ratio_min)
 
 
 def _upload_row(rates: Mapping[str, list[float]]) -> Row:
-    what = f"HTTP/2: upload of {UPLOAD_BYTES >> 20} MiB at {ROUND_TRIP_MS} ms"
-    return _row(what, "MB/s", rates["2"], "with HTTP/1.1", rates["1.1"], UPLOAD_SHARE_MIN)
+    label = f"HTTP/2: upload of {UPLOAD_BYTES >> 20} MiB at {ROUND_TRIP_MS} ms"
+    return _row(label, "MB/s", rates["2"], "with HTTP/1.1", rates["1.1"], UPLOAD_SHARE_MIN)
 
 
-def _row(what: str, unit: str, ours: list[float], peer: str, theirs: list[float], ratio_min: float) -> Row:
+def _row(
+    label: str, unit: str, fairway_values: list[float], peer: str, peer_values: list[float], ratio_min: float
+) -> Row:
     """Returns a row, which has no bar if `ratio_min` is 0.
 
     Each turn is compared with the peer's adjacent turn, because the machine's speed drifts.
     """
-    ratios = [own / other for own, other in zip(ours, theirs, strict=False) if other]
+    ratios = [
+        fairway_value / peer_value
+        for fairway_value, peer_value in zip(fairway_values, peer_values, strict=False)
+        if peer_value
+    ]
     ratio = statistics.median(ratios) if ratios else None
     met = ratio >= ratio_min if ratio_min and ratio is not None else None
-    return Row(what, unit, ours, peer, theirs, "", ratio, f"at least {ratio_min}" if ratio_min else "", met)
+    return Row(
+        label, unit, fairway_values, peer, peer_values, "", ratio, f"at least {ratio_min}" if ratio_min else "", met
+    )
 
 
 def _change_rows(times: Mapping[str, list[float]]) -> Iterator[Row]:
     for start, values in times.items():
-        what = f"{ROUTES} routes: {start} to effect"
+        label = f"{ROUTES} routes: {start} to effect"
         p99 = sorted(values)[math.ceil(len(values) * 0.99) - 1]
-        bar, met = (f"under {CHANGE_MS_MAX}", p99 < CHANGE_MS_MAX) if start == "call" else ("", None)
-        yield Row(f"{what}, p50", "ms", [statistics.median(values)], "", [], "", None)
-        yield Row(f"{what}, p99", "ms", [p99], "", [], "", None, bar, met)
+        bar = f"under {CHANGE_MS_MAX}" if start == "call" else ""
+        met = p99 < CHANGE_MS_MAX if bar else None
+        yield Row(f"{label}, p50", "ms", [statistics.median(values)], "", [], "", None)
+        yield Row(f"{label}, p99", "ms", [p99], "", [], "", None, bar, met)

@@ -1,4 +1,4 @@
-"""Measures uploads over a high-latency link. It delays packets, so the windows of both TCP and HTTP/2 count."""
+"""Measures uploads over a high-latency link, so that the flow control windows of both TCP and HTTP/2 matter."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from net.netlink.namespaces import within_namespace
 ROUND_TRIP_MS = 100
 UPLOAD_BYTES = 64 << 20
 PACKET_BYTES_MAX = 9000
-_NEAR = "192.0.2.1"
-_FAR = "192.0.2.2"
+_HOST_ADDRESS = "192.0.2.1"
+_CLIENT_ADDRESS = "192.0.2.2"
 # linux/if_tun.h
 _TUNSETIFF = 0x400454CA
 _TUN_WITHOUT_HEADER = 0x1001
@@ -30,33 +30,39 @@ _TUN_WITHOUT_HEADER = 0x1001
 
 def upload_rates(client: Path, host: Path, runs: int, folder: Path) -> dict[str, list[float]]:
     """Returns the upload rates in MB/s by HTTP version. `client` and `host` are network namespaces."""
-    with (file := folder / "upload").open("wb") as opened:
-        opened.truncate(UPLOAD_BYTES)
-    curl = ["nsenter", f"--net={client}", "curl", "-fsSk", "--noproxy", "*", "--connect-to", f"::{_NEAR}:"]
+    file = folder / "upload"
+    with file.open("wb") as stream:
+        stream.truncate(UPLOAD_BYTES)
+    curl = ["nsenter", f"--net={client}", "curl", "-fsSk", "--noproxy", "*", "--connect-to", f"::{_HOST_ADDRESS}:"]
     curl += ["-HExpect:", "-T", str(file), "-o", os.devnull, "-w", "%{http_version} %{size_upload} %{speed_upload}"]
-    found: dict[str, list[float]] = {"2": [], "1.1": []}
+    rates_by_version: dict[str, list[float]] = {"2": [], "1.1": []}
     with _slow_link(client, host):
         for _ in range(runs):
-            for version, rates in found.items():
+            for version, rates in rates_by_version.items():
                 output = output_of([*curl, f"--http{version}", f"https://{SECURE_NAME}{UPLOAD_PATH}"], "curl").split()
                 if output[:2] != [version, str(UPLOAD_BYTES)]:
                     raise LabError(f"the upload with HTTP/{version} gave {' '.join(output)}")
                 rates.append(float(output[2]) / 1e6)
-    return found
+    return rates_by_version
 
 
 @contextlib.contextmanager
 def _slow_link(client: Path, host: Path) -> Iterator[None]:
     """Links two namespaces through TUN devices and a thread that delays packets, since not every kernel has netem."""
-    with _device(client, _FAR, _NEAR) as far, _device(host, _NEAR, _FAR) as near:
+    with (
+        _device(client, _CLIENT_ADDRESS, _HOST_ADDRESS) as client_device,
+        _device(host, _HOST_ADDRESS, _CLIENT_ADDRESS) as host_device,
+    ):
         done = threading.Event()
-        carrier = threading.Thread(target=_carry, args=[{far: near, near: far}, done])
-        carrier.start()
+        relay = threading.Thread(
+            target=_relay_packets, args=[{client_device: host_device, host_device: client_device}, done]
+        )
+        relay.start()
         try:
             yield
         finally:
             done.set()
-            carrier.join()
+            relay.join()
 
 
 @contextlib.contextmanager
@@ -71,11 +77,11 @@ def _device(network: Path, address: str, peer: str) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _carry(other_end: dict[int, int], done: threading.Event) -> None:
-    under_way: deque[tuple[float, int, bytes]] = deque()  # TCP's window bounds it
+def _relay_packets(other_end: dict[int, int], done: threading.Event) -> None:
+    in_flight: deque[tuple[float, int, bytes]] = deque()  # (due time, device, packet); bounded by TCP's window
     while not done.is_set():
-        wait_s = max(0, under_way[0][0] - time.monotonic()) if under_way else 0.1
+        wait_s = max(0, in_flight[0][0] - time.monotonic()) if in_flight else 0.1
         for device in select.select(list(other_end), [], [], wait_s)[0]:
-            under_way.append((time.monotonic() + ROUND_TRIP_MS / 2000, other_end[device], os.read(device, 1 << 16)))
-        while under_way and under_way[0][0] <= time.monotonic():
-            os.write(*under_way.popleft()[1:])
+            in_flight.append((time.monotonic() + ROUND_TRIP_MS / 2000, other_end[device], os.read(device, 1 << 16)))
+        while in_flight and in_flight[0][0] <= time.monotonic():
+            os.write(*in_flight.popleft()[1:])

@@ -26,14 +26,16 @@ from lab.images import base_root
 from lab.layout import LabError
 
 HOST = "host-1"
-SETTLE_SECONDS = 25.0  # for the first scrapes
-SCRAPE_SECONDS_MAX = sized(0.0, 60.0)  # after the measurement, whose figures count only with scrapes
+SETTLE_SECONDS = 25.0  # time for the first scrapes
+# How long to wait after the measurement for scraped values. Without scrapes, the figures are not valid.
+SCRAPE_SECONDS_MAX = sized(0.0, 60.0)
 RESTART_SECONDS_MAX = 60.0
 WATCH_SECONDS = sized(60.0, 1.0)
 CPU_PERCENT_MAX = 1.0
 MEMORY_MB_MAX = 10.0
 _PACKAGES = ("fairway", "proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")
-_WITHOUT = """
+# Appended to features.py of the baseline build, to turn off the metrics and history loops.
+_DISABLE_COLLECTION = """
 def _idle(feature):
     from dataclasses import replace
     return lambda parts: (replace(each, background_loops={}) for each in feature(parts))
@@ -46,29 +48,39 @@ _NODE_JOB = "  - {job_name: node, scrape_interval: 15s, static_configs: [{target
 def measure() -> Report:
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fairway-bench-", dir=ROOT / ".cache")))
-        sides = whole, bare = [stack.enter_context(FairwaySide(base_root())) for _ in range(2)]
+        sides = with_collection, baseline = [stack.enter_context(FairwaySide(base_root())) for _ in range(2)]
         for side in sides:
             side.create(APP, TASK_COUNT, COMMAND)
-        for side, build in ((whole, ROOT), (bare, _bare_build(folder / "build"))):
+        for side, build in ((with_collection, ROOT), (baseline, _bare_build(folder / "build"))):
             wait_running(side)
             _restart(side, build)  # restarts both, so that their heaps are comparable
         pids = [side.lab.process_ids(HOST)["fairwayd"] for side in sides]
-        query = stack.enter_context(_scraped(whole, folder))
+        query = stack.enter_context(_scraped(with_collection, folder))
         time.sleep(SETTLE_SECONDS)
         pids += programs_beside(pids[0], "prometheus-node")
         cpu, bare_cpu, peer_cpu = cpu_percent([[pid] for pid in pids], WATCH_SECONDS)
         memory, bare_memory, peer_memory = map(_anonymous_mb, pids)
-        _wait_for_value(whole, [*query, "sum(up)"], 2)
-        _wait_for_value(whole, [*query, "count(fairway_task_memory_bytes)"], TASK_COUNT)
+        _wait_for_value(with_collection, [*query, "sum(up)"], 2)
+        _wait_for_value(with_collection, [*query, "count(fairway_task_memory_bytes)"], TASK_COUNT)
     report = Report("collection", f"Collection at {TASK_COUNT} tasks, with history and a scrape every 15 s")
-    for unit, ours, peer, limit in (
+    for unit, overhead, peer, limit in (
         ("% of a core", cpu - bare_cpu, peer_cpu, CPU_PERCENT_MAX),
         ("MB", memory - bare_memory, peer_memory, MEMORY_MB_MAX),
     ):
-        ratio = quotient([peer], [ours])
+        ratio = quotient([peer], [overhead])
         bar = f"under {limit:g} {unit}"
         report.rows.append(
-            Row("collection", unit, [ours], "node exporter", [peer], "exporter / Fairway", ratio, bar, ours < limit)
+            Row(
+                "collection",
+                unit,
+                [overhead],
+                "node exporter",
+                [peer],
+                "exporter / Fairway",
+                ratio,
+                bar,
+                overhead < limit,
+            )
         )
     report.notes += [
         f"All of fairwayd: {cpu:.2f} % of a core and {memory:.1f} MB; without both, {bare_cpu:.2f} % and "
@@ -78,22 +90,22 @@ def measure() -> Report:
     return report
 
 
-def _wait_for_value(side: FairwaySide, query: list[str], wanted: int) -> None:
+def _wait_for_value(side: FairwaySide, query: list[str], expected: int) -> None:
     def values() -> list[int]:
         return [int(sample["value"][1]) for sample in json.loads(side.lab.run_in(HOST, query).stdout)]
 
     try:
-        wait(lambda: values() == [wanted], f"{query[-1]} is {wanted}", SCRAPE_SECONDS_MAX, 1.0)
+        wait(lambda: values() == [expected], f"{query[-1]} is {expected}", SCRAPE_SECONDS_MAX, 1.0)
     except LabError as error:
         raise LabError(f"{error}; Prometheus answers {values()}") from None
 
 
 def _restart(side: FairwaySide, build: Path) -> None:
-    old = side.lab.change_build(HOST, build)
+    old_pid = side.lab.change_build(HOST, build)
     deadline = time.monotonic() + RESTART_SECONDS_MAX
     while time.monotonic() < deadline:
         with contextlib.suppress(LabError):
-            if side.lab.process_ids(HOST).get("fairwayd", old) != old:
+            if side.lab.process_ids(HOST).get("fairwayd", old_pid) != old_pid:
                 side.fairway("ls")
                 return
         time.sleep(0.2)
@@ -104,7 +116,7 @@ def _bare_build(build: Path) -> Path:
     for name in _PACKAGES:
         shutil.copytree(ROOT / name, build / name, ignore=shutil.ignore_patterns("node_modules"))
     with (build / "daemon/server/assembly/features.py").open("a") as features:
-        features.write(_WITHOUT)
+        features.write(_DISABLE_COLLECTION)
     return build
 
 
@@ -117,17 +129,17 @@ def _scraped(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
     (folder / "token").write_text(side.fairway("auth", "token", "create", "prometheus", "--role", "viewer", "-q"))
     (folder / "ca.pem").write_text(side.fairway("metrics", "--print", "ca"))
     (folder / "rules.yaml").write_text(side.fairway("metrics", "--print", "rules"))
-    printed = side.fairway("metrics", "--prometheus-config", "--folder", str(folder))
-    (folder / "prometheus.yml").write_text(printed + _NODE_JOB)
+    config = side.fairway("metrics", "--prometheus-config", "--folder", str(folder))
+    (folder / "prometheus.yml").write_text(config + _NODE_JOB)
     exporter = [f"{programs}/prometheus-node-exporter", "--web.listen-address=127.0.0.1:9100", "--no-collector.systemd"]
     server = [f"{programs}/prometheus", "--web.listen-address=127.0.0.1:9090", f"--config.file={folder}/prometheus.yml"]
     server.append("--storage.tsdb.path=/run/prometheus")
-    started = [side.lab.popen(HOST, command, stderr=subprocess.DEVNULL) for command in (exporter, server)]
+    processes = [side.lab.popen(HOST, command, stderr=subprocess.DEVNULL) for command in (exporter, server)]
     try:
         yield [f"{programs}/promtool", "query", "instant", "-ojson", "http://127.0.0.1:9090"]
     finally:
         side.lab.kill(HOST)
-        for process in started:
+        for process in processes:
             process.wait()
 
 

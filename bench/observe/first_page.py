@@ -24,8 +24,8 @@ from proto.control_pb2_grpc import ControlStub
 RUNS = sized(5, 1)
 SECONDS_MAX = 1.0
 KILOBYTES_MAX = 300
-LATE_MS = 500  # what arrives this long after the page is shown still counts
-# Returns the page's own time once the counts and the first problems are visible.
+LATE_MS = 500  # bytes that arrive up to this long after the page is shown are counted too
+# JavaScript that returns the time since navigation once the counts and the first problems are visible.
 SHOWN = "() => /19,900 of 20,000[^]*Host down/.test(document.body.innerText) && performance.now()"
 
 
@@ -37,7 +37,7 @@ def measure() -> Report:
         fairway = str(Path(sys.executable).with_name("fairway"))
         gateway = stack.enter_context(_running(fairway, "ui", "--no-browser", "--socket", socket))
         seconds, kilobytes = zip(*_loads(gateway), strict=True)
-        peer_seconds, peer_kilobytes = zip(*(_whole_list(socket) for _ in range(RUNS)), strict=True)
+        peer_seconds, peer_kilobytes = zip(*(_list_all_tasks(socket) for _ in range(RUNS)), strict=True)
         daemon.terminate()
         unserved = sorted(set(daemon.stdout.read().splitlines()))
     rows = [
@@ -51,10 +51,20 @@ def measure() -> Report:
     return Report("page", f"First page of {HOSTS:,} hosts and {TASKS:,} tasks", rows, notes + unserved)
 
 
-def _row(what: str, unit: str, ours: tuple[float, ...], peer: tuple[float, ...], bar: float) -> Row:
-    ratio = statistics.median(peer) / statistics.median(ours)
-    met = max(ours) < bar
-    return Row(what, unit, list(ours), "ListTasks", list(peer), "ListTasks / page", ratio, f"under {bar:g} {unit}", met)
+def _row(label: str, unit: str, page_values: tuple[float, ...], peer_values: tuple[float, ...], bar: float) -> Row:
+    ratio = statistics.median(peer_values) / statistics.median(page_values)
+    met = max(page_values) < bar
+    return Row(
+        label,
+        unit,
+        list(page_values),
+        "ListTasks",
+        list(peer_values),
+        "ListTasks / page",
+        ratio,
+        f"under {bar:g} {unit}",
+        met,
+    )
 
 
 @contextlib.contextmanager
@@ -85,10 +95,10 @@ def _load(context: Any, link: str) -> tuple[float, float]:
     session = context.new_cdp_session(page)
     sizes: dict[str, int] = {}
 
-    def received(event: dict[str, Any]) -> None:
+    def on_data(event: dict[str, Any]) -> None:
         sizes[event["requestId"]] = sizes.get(event["requestId"], 0) + event["dataLength"]
 
-    session.on("Network.dataReceived", received)  # for streams that stay open; counts uncompressed bytes
+    session.on("Network.dataReceived", on_data)  # for streams that stay open; counts uncompressed bytes
     session.on("Network.loadingFinished", lambda event: sizes.update({event["requestId"]: event["encodedDataLength"]}))
     session.send("Network.enable")
     page.goto(link, wait_until="commit")
@@ -97,8 +107,8 @@ def _load(context: Any, link: str) -> tuple[float, float]:
     return shown_ms / 1000, sum(sizes.values()) / 1000
 
 
-def _whole_list(socket: str) -> tuple[float, float]:
+def _list_all_tasks(socket: str) -> tuple[float, float]:
     with grpc.insecure_channel(f"unix:{socket}", [("grpc.max_receive_message_length", -1)]) as channel:
-        began = time.perf_counter()
+        started_s = time.perf_counter()
         reply = ControlStub(channel).ListTasks(ListTasksRequest())
-        return time.perf_counter() - began, reply.ByteSize() / 1000
+        return time.perf_counter() - started_s, reply.ByteSize() / 1000

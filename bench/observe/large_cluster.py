@@ -56,8 +56,8 @@ FAILING_EVERY = 20  # one in this many services lacks a task
 SOCKET = "fairwayd.sock"
 
 
-def _meta(name: str, unique: str, tenant: str = "default") -> objects.Meta:
-    return objects.Meta(id=id_of(unique), name=name, tenant=tenant, created_unix_ms=clock.unix_ms())
+def _meta(name: str, id_seed: str, tenant: str = "default") -> objects.Meta:
+    return objects.Meta(id=id_of(id_seed), name=name, tenant=tenant, created_unix_ms=clock.unix_ms())
 
 
 def _nodes() -> list[objects.Node]:
@@ -73,14 +73,14 @@ def _nodes() -> list[objects.Node]:
     ]
 
 
-def _app(number: int, nodes: list[objects.Node], draw: random.Random) -> Iterator[Any]:
+def _app(number: int, nodes: list[objects.Node], rng: random.Random) -> Iterator[Any]:
     app = f"app-{number}"
     yield objects.App(meta=_meta(app, app))
     for index in range(SERVICES_PER_APP):
         name = f"service-{index}"
         spec = objects.ServiceSpec(replicas=REPLICAS, networks=["default"])
         spec.container.image = f"registry.example/{app}/{name}:1.4.2"
-        spec.container.environment.update({f"SETTING_{setting}": f"{draw.getrandbits(64):x}" for setting in range(6)})
+        spec.container.environment.update({f"SETTING_{setting}": f"{rng.getrandbits(64):x}" for setting in range(6)})
         service = objects.Service(meta=_meta(name, f"{app}/{name}"), app=app, spec=spec, generation=1)
         yield service
         for slot in range(1, REPLICAS + 1):
@@ -88,18 +88,18 @@ def _app(number: int, nodes: list[objects.Node], draw: random.Random) -> Iterato
             task = objects.Task(meta=meta, app=app, service=name, service_id=service.meta.id, slot=slot, spec=spec)
             task.generation = 1
             task.desired = objects.DESIRED_STATE_RUNNING
-            task.node_id = draw.choice(nodes).meta.id
+            task.node_id = rng.choice(nodes).meta.id
             task.status.state = objects.TASK_STATE_RUNNING
             task.status.ready = True
             if slot == 1 and (number * SERVICES_PER_APP + index) % FAILING_EVERY == 0:
                 task.status.state = objects.TASK_STATE_EXITED
                 task.status.ready = False
                 task.status.exit_code = 1
-                yield _alert(task, draw)
+                yield _alert(task, rng)
             yield task
 
 
-def _alert(task: objects.Task, draw: random.Random) -> Alert:
+def _alert(task: objects.Task, rng: random.Random) -> Alert:
     return Alert(
         meta=_meta("below-replicas", f"alert {task.meta.id}"),
         app=task.app,
@@ -110,39 +110,39 @@ def _alert(task: objects.Task, draw: random.Random) -> Alert:
         since_unix_ms=clock.unix_ms(),
         reason="a task has ended with exit code 1",
         task_id=task.meta.id,
-        log_lines=[f"request {draw.getrandbits(128):x} failed: no connection to the database" for _ in range(10)],
+        log_lines=[f"request {rng.getrandbits(128):x} failed: no connection to the database" for _ in range(10)],
     )
 
 
-def _commit(store: Store, found: list[Any], actor: str = "leader") -> None:
+def _commit(store: Store, items: list[Any], actor: str = "leader") -> None:
     revision = store.revision + 1
     changes = []
-    for item in found:
+    for item in items:
         item.meta.version = revision
         table = kind_of_message(type(item)).table
-        before = store.get(type(item), item.meta.id)
-        changes.append(Change(table, item.meta.id, before, item, clock.unix_ms(), item.SerializeToString(), actor))
+        previous = store.get(type(item), item.meta.id)
+        changes.append(Change(table, item.meta.id, previous, item, clock.unix_ms(), item.SerializeToString(), actor))
     store.absorb(changes, revision)
 
 
 async def _populate(store: Store) -> list[str]:
     """Fills the store, and returns the ids of the tasks."""
     nodes = _nodes()
-    draw = random.Random(1)
+    rng = random.Random(1)
     tasks = []
     cluster = objects.Cluster(meta=_meta("large", "cluster", ""), feature_level=FEATURE_LEVEL)
     _commit(store, [cluster, objects.Tenant(meta=_meta("default", "tenant")), *nodes])
     for number in range(APPS):
-        found = list(_app(number, nodes[:-HOSTS_DOWN], draw))
-        tasks += [item for item in found if isinstance(item, objects.Task)]
-        _commit(store, [item for item in found if not isinstance(item, objects.Task)], "user/anna")
-        _commit(store, [item for item in found if isinstance(item, objects.Task)])
+        items = list(_app(number, nodes[:-HOSTS_DOWN], rng))
+        tasks += [item for item in items if isinstance(item, objects.Task)]
+        _commit(store, [item for item in items if not isinstance(item, objects.Task)], "user/anna")
+        _commit(store, [item for item in items if isinstance(item, objects.Task)])
         await trio.sleep(0.005)
     return [task.meta.id for task in tasks]
 
 
 def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
-    async def nothing(*_: object) -> None:
+    async def do_nothing(*_: object) -> None:
         return None
 
     async def get_context(*_: object) -> GetContextReply:
@@ -153,19 +153,19 @@ def _handlers(store: Store, archive: EventArchive, audit: AuditIndex) -> Any:
         raise Refused("the benchmark does not serve this", Kind.NOT_POSSIBLE)
 
     status = SimpleNamespace(leader_id=id_of("host 1"), term=1, voters=[id_of("host 1")])
-    member = SimpleNamespace(store=store, status=lambda: status, read_barrier=nothing)
-    absent: Any = None
-    leading: Any = SimpleNamespace(current=SimpleNamespace(is_busy=lambda: False))
-    voter = VoterContext(absent, absent, cast(Any, member), leading, absent, lambda: leading)
-    real = [
+    member = SimpleNamespace(store=store, status=lambda: status, read_barrier=do_nothing)
+    unused: Any = None
+    leadership: Any = SimpleNamespace(current=SimpleNamespace(is_busy=lambda: False))
+    voter = VoterContext(unused, unused, cast(Any, member), leadership, unused, lambda: leadership)
+    services = [
         ControlSummaries(Tallies(store), HealthTracker(voter).current, archive, audit),
         ControlEvents(archive),
         ControlTasks(),
     ]
-    real += [ControlAccounts(), ControlAlerts(), ControlTenants(), ControlCluster()]
+    services += [ControlAccounts(), ControlAlerts(), ControlTenants(), ControlCluster()]
     handlers: dict[str, Any] = defaultdict(lambda: refuse, get_context=get_context)
     for name in (Method.of(method).python_name for method in CONTROL.methods):
-        handlers.update((name, getattr(service, name)) for service in real if hasattr(service, name))
+        handlers.update((name, getattr(service, name)) for service in services if hasattr(service, name))
     return SimpleNamespace(**wrap_handlers(voter, handlers, []))
 
 

@@ -28,7 +28,7 @@ from runtime.logs import format as log_format
 
 HOSTS = 3
 TASKS = 6
-FILES = sized(17, 1)  # of each task
+FILES = sized(17, 1)  # log files per task
 FILE_BYTES = 10_000_000
 LINES_AT_ONCE = 100  # lines that share a timestamp
 RUNS = sized(5, 1)
@@ -60,6 +60,8 @@ CASES = {  # the arguments of `fairway logs`, and of grep
 
 @dataclass
 class Times:
+    """Holds each run's seconds until the first line of output, and until the command ended."""
+
     first_s: list[float] = field(default_factory=list)
     end_s: list[float] = field(default_factory=list)
 
@@ -70,26 +72,48 @@ def measure() -> Report:
         paths = _prepare(lab, socket)
         size_bytes = sum(path.stat().st_size for path in paths)
         report = Report("observe", f"Searching {size_bytes / 1e9:.2f} GB of logs of {TASKS} tasks on {HOSTS} hosts")
-        for name, (ours, greps) in CASES.items():
-            fairways = Times()
-            peers = Times()
+        for name, (fairway_arguments, grep_arguments) in CASES.items():
+            fairway_times = Times()
+            grep_times = Times()
             for _ in range(RUNS):
-                hits = _run([str(program_folder() / "fairway"), "logs", "search", *ours], socket, fairways)
-                if hits != (expected := _run(["grep", *greps, *map(str, paths)], socket, peers)):
+                hits = _run(
+                    [str(program_folder() / "fairway"), "logs", "search", *fairway_arguments], socket, fairway_times
+                )
+                if hits != (expected := _run(["grep", *grep_arguments, *map(str, paths)], socket, grep_times)):
                     raise LabError(f"{name}: fairway found {hits} lines, grep {expected}")
-            report.rows += _rows(name, fairways, peers)
+            report.rows += _rows(name, fairway_times, grep_times)
     report.notes.append("The times include the start of the command. All hosts share this machine's cores.")
     return report
 
 
-def _rows(name: str, ours: Times, grep: Times) -> list[Row]:
-    ratio = quotient(ours.end_s, grep.end_s)
-    soon = statistics.median(ours.first_s) <= FIRST_S_MAX
+def _rows(name: str, fairway_times: Times, grep_times: Times) -> list[Row]:
+    ratio = quotient(fairway_times.end_s, grep_times.end_s)
+    is_first_hit_on_time = statistics.median(fairway_times.first_s) <= FIRST_S_MAX
     bar = f"at most {RATIO_MAX:.0f}"
     met = ratio is not None and ratio <= RATIO_MAX
     return [
-        Row(f"{name}: first hit", "s", ours.first_s, "-", [], "", None, f"at most {FIRST_S_MAX:.0f}", soon),
-        Row(f"{name}: end", "s", ours.end_s, "grep", grep.end_s, "Fairway's time / grep's", ratio, bar, met),
+        Row(
+            f"{name}: first hit",
+            "s",
+            fairway_times.first_s,
+            "-",
+            [],
+            "",
+            None,
+            f"at most {FIRST_S_MAX:.0f}",
+            is_first_hit_on_time,
+        ),
+        Row(
+            f"{name}: end",
+            "s",
+            fairway_times.end_s,
+            "grep",
+            grep_times.end_s,
+            "Fairway's time / grep's",
+            ratio,
+            bar,
+            met,
+        ),
     ]
 
 
@@ -97,44 +121,45 @@ def _prepare(lab: Lab, socket: str) -> list[Path]:
     """Deploys the tasks, fills their logs, and returns the paths of the files."""
     fairway(socket, "image", "load", str(images.build(IMAGE)))
     with tempfile.TemporaryDirectory() as project:
-        (file := Path(project) / "compose.yaml").write_text(COMPOSE)
+        file = Path(project) / "compose.yaml"
+        file.write_text(COMPOSE)
         fairway(socket, "deploy", str(file))
     roots = [Path(f"/proc/{lab.process_ids(host)['fairwayd']}/root") for host in lab.hosts()]
     folders = [folder for root in roots for folder in (root / "var/log/fairway/tasks").iterdir()]
     if len(folders) != TASKS:
         raise LabError(f"{len(folders)} tasks have a log, not {TASKS}")
-    chance = random.Random(1)
-    begun_ns = time.time_ns() - 86_400 * 10**9
+    rng = random.Random(1)
+    start_ns = time.time_ns() - 86_400 * 10**9
     for folder in folders:
-        _fill(folder, begun_ns, chance)
+        _fill(folder, start_ns, rng)
     os.sync()  # otherwise writeback would compete with the search
     return [path for folder in folders for path in folder.glob("*.log")]
 
 
-def _fill(folder: Path, unix_ns: int, chance: random.Random) -> None:
+def _fill(folder: Path, unix_ns: int, rng: random.Random) -> None:
     """Writes a task's log files. One line in 100,000 is a match."""
-    usual = [
-        b"".join(b"@ out " + USUAL % (chance.randrange(10**7), chance.randrange(900)) for _ in range(LINES_AT_ONCE))
+    blocks = [
+        b"".join(b"@ out " + USUAL % (rng.randrange(10**7), rng.randrange(900)) for _ in range(LINES_AT_ONCE))
         for _ in range(100)
     ]
     for number in range(1, FILES + 1):
         with log_files.path_of(folder, number).open("wb") as file:
             while file.tell() < FILE_BYTES:
-                unix_ns += chance.randrange(10**10)
-                lines = chance.choice(usual) + (b"@ out " + RARE if chance.random() < LINES_AT_ONCE / 100_000 else b"")
+                unix_ns += rng.randrange(10**10)
+                lines = rng.choice(blocks) + (b"@ out " + RARE if rng.random() < LINES_AT_ONCE / 100_000 else b"")
                 file.write(lines.replace(b"@", log_format.stamp(unix_ns)))
 
 
 def _run(command: Sequence[str], socket: str, times: Times) -> int:
     """Times a command, and counts its lines. It writes to a pipe, since grep stops at the first match for /dev/null."""
-    began = time.monotonic()
+    started_s = time.monotonic()
     environment = {**os.environ, "FAIRWAY_SOCKET": socket, "LC_ALL": "C.UTF-8"}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
-        first = process.stdout.readline()
-        times.first_s.append(time.monotonic() - began)
-        count = (first + process.stdout.read()).count(b"\n")
-    times.end_s.append(time.monotonic() - began)
+        first_line = process.stdout.readline()
+        times.first_s.append(time.monotonic() - started_s)
+        count = (first_line + process.stdout.read()).count(b"\n")
+    times.end_s.append(time.monotonic() - started_s)
     if process.returncode != 0:
         raise LabError(f"{command[0]} ended with {process.returncode}")
     return count

@@ -17,18 +17,18 @@ VALID_HOURS = 24
 def write_certificates(folder: Path, node_ids: list[str]) -> None:
     """Creates a CA and, for every node, NODE.pem with its key and certificate."""
     authority_key = ec.generate_private_key(ec.SECP256R1())
-    authority = _signed("bench", authority_key, "bench", authority_key, is_authority=True)
+    authority = _sign_certificate("bench", authority_key, "bench", authority_key, is_authority=True)
     (folder / "authority.pem").write_bytes(authority.public_bytes(serialization.Encoding.PEM))
     for node_id in node_ids:
         key = ec.generate_private_key(ec.SECP256R1())
-        certificate = _signed(node_id, key, "bench", authority_key, is_authority=False)
+        certificate = _sign_certificate(node_id, key, "bench", authority_key, is_authority=False)
         private = key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
         (folder / f"{node_id}.pem").write_bytes(certificate.public_bytes(serialization.Encoding.PEM) + private)
 
 
-def _signed(
+def _sign_certificate(
     subject: str,
     key: ec.EllipticCurvePrivateKey,
     issuer: str,
@@ -38,8 +38,8 @@ def _signed(
     now = datetime.datetime.now(datetime.UTC)
     return (
         x509.CertificateBuilder()
-        .subject_name(_named(subject))
-        .issuer_name(_named(issuer))
+        .subject_name(_common_name(subject))
+        .issuer_name(_common_name(issuer))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(hours=1))
@@ -49,7 +49,7 @@ def _signed(
     )
 
 
-def _named(text: str) -> x509.Name:
+def _common_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 

@@ -61,7 +61,7 @@ class EtcdMembers:
     def _launch(self, name: str) -> None:
         client = f"http://127.0.0.1:{self._client_ports[name]}"
         peer = f"http://127.0.0.1:{self._peer_ports[name]}"
-        everybody = ",".join(f"{name}=http://127.0.0.1:{self._peer_ports[name]}" for name in NAMES)
+        initial_cluster = ",".join(f"{name}=http://127.0.0.1:{self._peer_ports[name]}" for name in NAMES)
         settings = {
             "name": name,
             "data-dir": str(self._folder / name),
@@ -69,14 +69,14 @@ class EtcdMembers:
             "advertise-client-urls": client,
             "listen-peer-urls": peer,
             "initial-advertise-peer-urls": peer,
-            "initial-cluster": everybody,
+            "initial-cluster": initial_cluster,
             "initial-cluster-state": "new",
             "heartbeat-interval": str(HEARTBEAT_MS),
             "election-timeout": str(ELECTION_MS),
             "log-level": "error",
             "logger": "zap",
         }
-        options = [word for key, value in settings.items() for word in (f"--{key}", value)]
+        options = [argument for key, value in settings.items() for argument in (f"--{key}", value)]
         with (self._folder / f"{name}.log").open("ab") as log:
             self._processes[name] = subprocess.Popen(
                 [str(self._program), *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log
@@ -95,16 +95,16 @@ class EtcdMembers:
             else:
                 return
 
-    def _leader(self, among: tuple[str, ...] = NAMES) -> str:
+    def _leader(self, candidates: tuple[str, ...] = NAMES) -> str:
         """Returns the leader's name. Clients talk to it directly, which spares etcd the forwarding."""
         deadline = time.monotonic() + READY_SECONDS_MAX
         while time.monotonic() < deadline:
-            for name in among:
+            for name in candidates:
                 try:
-                    own, leader = etcd_leader(self._client_ports[name])
+                    member_id, leader_id = etcd_leader(self._client_ports[name])
                 except EtcdError:
                     continue
-                if own == leader:
+                if member_id == leader_id:
                     return name
             time.sleep(POLL_SECONDS)
         raise LabError(f"no etcd member leads after {READY_SECONDS_MAX:.0f} s")
@@ -121,21 +121,21 @@ class EtcdMembers:
     def fill(self, count: int) -> None:
         EtcdClient([self._client_ports[self._leader()]]).fill(count)
 
-    def failover_seconds(self, end: signal.Signals = signal.SIGKILL) -> float:
+    def failover_seconds(self, kill_signal: signal.Signals = signal.SIGKILL) -> float:
         """Signals the leader, and returns the seconds until another member acknowledges a put.
 
         Restarts the old leader.
         """
         leader = self._leader()
         ports = [self._client_ports[name] for name in NAMES if name != leader]
-        killed = time.monotonic()
-        self._processes[leader].send_signal(end)
-        moment = EtcdClient(ports).first_write(WRITE_SECONDS_MAX)
+        killed_s = time.monotonic()
+        self._processes[leader].send_signal(kill_signal)
+        first_write_s = EtcdClient(ports).first_write(WRITE_SECONDS_MAX)
         self._processes[leader].kill()
         self._processes[leader].wait()
         self._launch(leader)
         self._wait_ready(leader)
-        return moment - killed
+        return first_write_s - killed_s
 
     def restart_seconds(self) -> float:
         """Restarts a follower, and returns the seconds from its exec until it answers."""
@@ -143,7 +143,7 @@ class EtcdMembers:
         follower = next(name for name in NAMES if name != leader)
         self._processes[follower].kill()
         self._processes[follower].wait()
-        began = time.monotonic()
+        started_s = time.monotonic()
         self._launch(follower)
         self._wait_ready(follower)
-        return time.monotonic() - began
+        return time.monotonic() - started_s

@@ -46,7 +46,7 @@ def _varint(value: int) -> bytes:
 
 def fields(content: bytes) -> dict[int, int | bytes]:
     """Decodes a message of varint and length-delimited fields. The last value of each number wins."""
-    found: dict[int, int | bytes] = {}
+    values: dict[int, int | bytes] = {}
     position = 0
 
     def varint() -> int:
@@ -64,19 +64,19 @@ def fields(content: bytes) -> dict[int, int | bytes]:
         key = varint()
         value = varint()
         if key & 7 == 2:
-            found[key >> 3] = content[position : position + value]
+            values[key >> 3] = content[position : position + value]
             position += value
         else:
-            found[key >> 3] = value
-    return found
+            values[key >> 3] = value
+    return values
 
 
 def etcd_leader(port: int) -> tuple[int, int]:
     """Returns the ids of the member at this port and of its leader. Raises EtcdError if there is none."""
     with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
         try:
-            status_of: Callable[..., bytes] = channel.unary_unary(STATUS)
-            reply = status_of(b"", timeout=PROBE_SECONDS_MAX)
+            get_status: Callable[..., bytes] = channel.unary_unary(STATUS)
+            reply = get_status(b"", timeout=PROBE_SECONDS_MAX)
         except grpc.RpcError as error:
             raise EtcdError(str(error)) from error
     status = fields(reply)
@@ -84,9 +84,9 @@ def etcd_leader(port: int) -> tuple[int, int]:
     leader = status.get(4)
     if not isinstance(header, bytes) or not isinstance(leader, int) or not leader:
         raise EtcdError("it knows no leader")
-    own = fields(header).get(2)
-    assert isinstance(own, int)
-    return own, leader
+    member_id = fields(header).get(2)
+    assert isinstance(member_id, int)
+    return member_id, leader
 
 
 class EtcdClient:
@@ -123,22 +123,22 @@ class EtcdClient:
 
             async def client() -> None:
                 while measurement.goes_on():
-                    began = time.perf_counter()
+                    started_s = time.perf_counter()
                     await call(request(), timeout=CALL_SECONDS_MAX)
-                    measurement.took(time.perf_counter() - began)
+                    measurement.took(time.perf_counter() - started_s)
 
             await asyncio.gather(*(client() for _ in range(clients)))
         return Load(**measurement.result())
 
     async def _fill(self, count: int) -> None:
-        left = count
+        remaining = count
         async with self._channel(self._ports[0]) as channel:
             put: Callable[..., Awaitable[Any]] = channel.unary_unary(PUT)
 
             async def client() -> None:
-                nonlocal left
-                while left > 0:
-                    left -= 1
+                nonlocal remaining
+                while remaining > 0:
+                    remaining -= 1
                     await put(self._new_put(), timeout=CALL_SECONDS_MAX)
 
             await asyncio.gather(*(client() for _ in range(FILL_AT_ONCE)))

@@ -31,13 +31,13 @@ PORTS = range(10_000, 32_000)  # below the kernel's ephemeral range
 
 def free_ports(count: int) -> list[int]:
     """Returns unused loopback TCP ports. They are not ephemeral, so no connection can take them meanwhile."""
-    found: set[int] = set()
-    while len(found) < count:
+    ports: set[int] = set()
+    while len(ports) < count:
         port = random.SystemRandom().choice(PORTS)
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
-            found.add(port)
-    return sorted(found)
+            ports.add(port)
+    return sorted(ports)
 
 
 class MemberProcess:
@@ -52,10 +52,10 @@ class MemberProcess:
         )
         self.pid = self._process.pid
 
-    def tell(self, do: str, **arguments: Any) -> None:
+    def tell(self, command: str, **arguments: Any) -> None:
         """Sends a command. `answer` reads its result."""
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps({"do": do, **arguments}).encode() + b"\n")
+        self._process.stdin.write(json.dumps({"do": command, **arguments}).encode() + b"\n")
         self._process.stdin.flush()
 
     def answer(self, seconds_max: float = ANSWER_SECONDS_MAX) -> dict[str, Any]:
@@ -70,8 +70,8 @@ class MemberProcess:
             raise LabError(f"a member refused: {answer['refused']}")
         return answer
 
-    def ask(self, do: str, **arguments: Any) -> dict[str, Any]:
-        self.tell(do, **arguments)
+    def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
+        self.tell(command, **arguments)
         return self.answer()
 
     def kill(self) -> None:
@@ -119,7 +119,7 @@ class FairwayMembers:
 
     def start(self, name: str) -> float:
         """Starts a member from its folder, and returns the seconds until its state is loaded."""
-        began = time.monotonic()
+        started_s = time.monotonic()
         arguments = {
             "folder": str(self._folder),
             "node_id": name,
@@ -128,7 +128,7 @@ class FairwayMembers:
             "timing_ms": self._timing_ms,
         }
         process = self._processes[name] = MemberProcess(arguments)
-        return float(process.answer()["started"]) - began
+        return float(process.answer()["started"]) - started_s
 
     def _add_voter(self, name: str) -> None:
         deadline = time.monotonic() + LEADER_SECONDS_MAX
@@ -140,10 +140,10 @@ class FairwayMembers:
                 if time.monotonic() > deadline:
                     raise
 
-    def _wait_leader(self, among: str) -> str:
+    def _wait_leader(self, candidates: str) -> str:
         deadline = time.monotonic() + LEADER_SECONDS_MAX
         while time.monotonic() < deadline:
-            for name in among:
+            for name in candidates:
                 status = self._processes[name].ask("status")
                 if status["role"] == "leader" and status["quorum"]:
                     return name
@@ -171,24 +171,24 @@ class FairwayMembers:
     def fill(self, count: int) -> None:
         self.leader.ask("fill", count=count)
 
-    def failover_seconds(self, end: signal.Signals = signal.SIGKILL) -> float:
+    def failover_seconds(self, kill_signal: signal.Signals = signal.SIGKILL) -> float:
         """Signals the leader, and returns the seconds until another member acknowledges a write.
 
         Restarts the old leader.
         """
         leader = self._wait_leader("".join(NAMES))
-        others = [self._processes[name] for name in NAMES if name != leader]
-        for process in others:
+        followers = [self._processes[name] for name in NAMES if name != leader]
+        for process in followers:
             process.tell("first_write", seconds_max=LEADER_SECONDS_MAX)
-        killed = time.monotonic()
-        os.kill(self._processes[leader].pid, end)
-        answers = [process.answer()["at"] for process in others]
+        killed_s = time.monotonic()
+        os.kill(self._processes[leader].pid, kill_signal)
+        answers = [process.answer()["at"] for process in followers]
         self._processes[leader].kill()
         self.start(leader)
-        moments = [float(moment) for moment in answers if moment is not None]
-        if not moments:
+        write_times = [float(write_time) for write_time in answers if write_time is not None]
+        if not write_times:
             raise LabError(f"no write was acknowledged within {LEADER_SECONDS_MAX:.0f} s of the leader's end")
-        return min(moments) - killed
+        return min(write_times) - killed_s
 
     def restart_seconds(self) -> float:
         """Restarts a follower, and returns the seconds from its exec until its state is loaded."""

@@ -54,15 +54,15 @@ class GrpcSide:
         measurement = Measurement(seconds, operations_each=services + 1)
         async with grpc.aio.insecure_channel(f"unix:{self._leader_socket()}") as channel:
             stub: Any = control_grpc.ControlStub(channel)
-            ask = _deploy(stub, services) if services else await _create_config(stub)
+            send = _deploy(stub, services) if services else await _create_config(stub)
 
             async def client(number: int) -> None:
                 count = 0
                 while measurement.goes_on():
-                    began = asyncio.get_running_loop().time()
-                    await ask(number, count)
+                    started_s = asyncio.get_running_loop().time()
+                    await send(number, count)
                     count += 1
-                    measurement.took(asyncio.get_running_loop().time() - began)
+                    measurement.took(asyncio.get_running_loop().time() - started_s)
 
             await asyncio.gather(*(client(number) for number in range(clients)))
         return Load(**measurement.result())
@@ -77,28 +77,28 @@ class GrpcSide:
 
 
 def _deploy(stub: Any, services: int) -> Callable[[int, int], Awaitable[Any]]:
-    half = "x" * (VALUE_BYTES - 16)
+    padding = "x" * (VALUE_BYTES - 16)
 
-    async def ask(number: int, count: int) -> None:
+    async def send(number: int, count: int) -> None:
         app = control.AppSpec(name=f"bench-{number}", tenant="default")
         for position in range(services):
             spec = objects.ServiceSpec(replicas=0)
             spec.container.image = IMAGE
-            spec.container.environment["VALUE"] = f"{count:08}{position:08}{half}"
+            spec.container.environment["VALUE"] = f"{count:08}{position:08}{padding}"
             app.services[f"s{position}"].CopyFrom(spec)
         await stub.DeployApp(control.DeployAppRequest(app=app), timeout=CALL_SECONDS_MAX)
 
-    return ask
+    return send
 
 
 async def _create_config(stub: Any) -> Callable[[int, int], Awaitable[Any]]:
     tenant = f"bench-{secrets.token_hex(4)}"  # a new one for each window, since a tenant's configs are limited
     await stub.SetQuota(control.SetQuotaRequest(tenant=tenant, quota=objects.Quota(tasks=1)), timeout=CALL_SECONDS_MAX)
 
-    async def ask(number: int, count: int) -> None:
+    async def send(number: int, count: int) -> None:
         name = f"{tenant}/config-{number}-{count}"
         content = bytes(VALUE_BYTES)
         request = files.CreateFileRequest(kind=files.FILE_KIND_CONFIG, name=name, content=content)
         await stub.CreateFile(request, timeout=CALL_SECONDS_MAX)
 
-    return ask
+    return send

@@ -72,20 +72,20 @@ class Process:
     async def read(self, clients: int, seconds: float) -> dict[str, Any]:
         """Lets each client make linearizable reads, one at a time."""
 
-        async def one() -> None:
+        async def read_once() -> None:
             await self.member.read_barrier()
             self.member.store.get(objects.JoinToken, "nothing")
 
-        return await self._repeat(one, clients, seconds)
+        return await self._repeat(read_once, clients, seconds)
 
     async def fill(self, count: int) -> dict[str, Any]:
         """Writes `count` objects, FILL_AT_ONCE at a time."""
-        left = count
+        remaining = count
 
         async def client() -> None:
-            nonlocal left
-            while left > 0:
-                left -= 1
+            nonlocal remaining
+            while remaining > 0:
+                remaining -= 1
                 await self._write_one()
 
         async with trio.open_nursery() as nursery:
@@ -125,17 +125,17 @@ class Process:
     async def _write_one(self) -> None:
         self._count += 1
         identifier = f"{self.member.settings.node_id}-{os.getpid()}-{self._count}"
-        stored = objects.JoinToken(meta=objects.Meta(id=identifier), secret_sha256=self._value)
-        await self.member.propose(TransactionBuilder().put(stored).build(f"r-{identifier}", "bench", 1))
+        token = objects.JoinToken(meta=objects.Meta(id=identifier), secret_sha256=self._value)
+        await self.member.propose(TransactionBuilder().put(token).build(f"r-{identifier}", "bench", 1))
 
     async def _repeat(self, operation: Callable[[], Any], clients: int, seconds: float) -> dict[str, Any]:
         measurement = Measurement(seconds)
 
         async def client() -> None:
             while measurement.goes_on():
-                began = time.perf_counter()
+                started_s = time.perf_counter()
                 await operation()
-                measurement.took(time.perf_counter() - began)
+                measurement.took(time.perf_counter() - started_s)
 
         async with trio.open_nursery() as nursery:
             for _ in range(clients):

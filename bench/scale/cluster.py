@@ -37,13 +37,16 @@ CALL_SECONDS_MAX = 120.0
 WAIT_SECONDS_MAX = 300.0
 POLL_SECONDS = 0.1
 QUIET_SECONDS = 0.5
-_PASSING = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAVAILABLE)
+_TRANSIENT_CODES = (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAVAILABLE)
 
-Counters = dict[str, Any]  # of the fleet; one that was never counted is 0
+Counters = dict[str, Any]  # the counters of the simulated hosts (see fleet.py); a missing one reads as 0
 
 
 def deploy_request(name: str, replicas: Sequence[int], published: int = 0) -> control.DeployAppRequest:
-    """Returns the request for an app with a service for each of `replicas`. `published` is a port of the first."""
+    """Returns the request for an app with one service for each count in `replicas`.
+
+    The first service publishes the port `published`, unless that is 0.
+    """
     app = control.AppSpec(name=name, tenant="default")
     for number, count in enumerate(replicas):
         spec = app.services[f"service-{number}"]
@@ -57,7 +60,7 @@ def deploy_request(name: str, replicas: Sequence[int], published: int = 0) -> co
 class Cluster:
     def __init__(self, lab: Lab, fleet: subprocess.Popen[str], channels: dict[str, grpc.Channel]) -> None:
         self.lab = lab
-        self.tasks = 0  # that should be ready
+        self.tasks = 0  # how many tasks should be ready
         self._fleet = fleet
         self._channels = channels
         self._names = {self._status(voter).node_id: voter for voter in VOTERS}
@@ -83,6 +86,7 @@ class Cluster:
         return self.lab.process_ids(host).get("fairwayd", 0)
 
     def fleet(self, *command: object) -> Counters:
+        """Sends a command to the simulated hosts (see fleet.py), and returns their counters."""
         assert self._fleet.stdin is not None and self._fleet.stdout is not None
         self._fleet.stdin.write(json.dumps(command or ["count"]) + "\n")
         self._fleet.stdin.flush()
@@ -94,54 +98,58 @@ class Cluster:
         self.fleet("join", count, self.lab.address(self.leader() or VOTERS[0]), self._token)
 
     def deploy(self, name: str, replicas: Sequence[int], published: int = 0) -> None:
-        self._ask("DeployApp", deploy_request(name, replicas, published))
+        self._call_leader("DeployApp", deploy_request(name, replicas, published))
         self.tasks += sum(replicas)
 
     def remove(self, name: str, replicas: Sequence[int]) -> None:
-        self._ask("RemoveApp", control.RemoveAppRequest(app=name))
+        self._call_leader("RemoveApp", control.RemoveAppRequest(app=name))
         self.tasks -= sum(replicas)
 
     def ready_hosts(self) -> int:
         """Counts the simulated hosts that the leader reports as ready."""
-        nodes = self._ask("ListNodes", control.ListNodesRequest()).nodes
+        nodes = self._call_leader("ListNodes", control.ListNodesRequest()).nodes
         return sum(view.node.state == objects.NODE_STATE_READY for view in nodes) - len(self._channels)
 
-    def _ask(self, method: str, request: object) -> Any:
+    def _call_leader(self, method: str, request: object) -> Any:
         """Calls the leader. Like the command line, it retries while the leader is busy or missing."""
         deadline = time.monotonic() + CALL_SECONDS_MAX
         while True:
             try:
                 return getattr(self.control(self.leader() or VOTERS[0]), method)(request, timeout=CALL_SECONDS_MAX)
             except grpc.RpcError as error:
-                if error.code() not in _PASSING or time.monotonic() > deadline:
+                if error.code() not in _TRANSIENT_CODES or time.monotonic() > deadline:
                     raise LabError(f"{method} failed: {error.details()}") from error
             time.sleep(QUIET_SECONDS)
 
     def settle(self, also: Callable[[Counters], bool] = lambda _: True, wholly: bool = True) -> None:
         """Waits until all hosts are in session, all tasks are ready, and no host has had a change for a moment.
 
-        With `wholly`, the quiet lasts long enough that the leader cannot be holding a change back.
+        `also` is a further condition. With `wholly`, the quiet period is long enough that the leader cannot still be
+        delaying a change.
         """
-        held_s = hold_s_for(self.fleet()["hosts"]) + QUIET_SECONDS if wholly else 0
+        hold_s = hold_s_for(self.fleet()["hosts"]) + QUIET_SECONDS if wholly else 0
         self.wait(
-            lambda now: (
-                (now["connected"], now["ready"]) == (now["hosts"], self.tasks)
-                and now["quiet_s"] >= QUIET_SECONDS + held_s
-                and also(now)
+            lambda counters: (
+                (counters["connected"], counters["ready"]) == (counters["hosts"], self.tasks)
+                and counters["quiet_s"] >= QUIET_SECONDS + hold_s
+                and also(counters)
             )
         )
 
     def wait(self, condition: Callable[[Counters], bool]) -> None:
         deadline = time.monotonic() + WAIT_SECONDS_MAX
-        tell_at = time.monotonic() + 10
-        while not condition(now := self.fleet()):
-            state = f"{now['connected']} of {now['hosts']} hosts in session, {now['ready']} of {self.tasks} tasks ready"
+        next_report_s = time.monotonic() + 10
+        while not condition(counters := self.fleet()):
+            state = (
+                f"{counters['connected']} of {counters['hosts']} hosts in session, "
+                f"{counters['ready']} of {self.tasks} tasks ready"
+            )
             if time.monotonic() > deadline:
                 log = tail(self.lab.paths.log(self.leader() or VOTERS[0], "fairwayd"), 5)
                 raise LabError(f"after {WAIT_SECONDS_MAX:.0f} s: {state}. The leader's log ends with:\n{log}")
-            if time.monotonic() > tell_at:
-                print(f"  {state}, {now['sessions']} sessions opened", file=sys.stderr, flush=True)
-                tell_at += 10
+            if time.monotonic() > next_report_s:
+                print(f"  {state}, {counters['sessions']} sessions opened", file=sys.stderr, flush=True)
+                next_report_s += 10
             time.sleep(POLL_SECONDS)
 
 
@@ -160,7 +168,7 @@ def running_cluster(profiled: bool) -> Iterator[Cluster]:
         for host in lab.hosts():
             lab.run_in(host, ["ip", "route", "add", str(ADDRESSES), "via", lab.address(client)])
         channels = {host: stack.enter_context(_channel(lab, host)) for host in lab.hosts()}
-        _form(lab)
+        _form_cluster(lab)
         cluster = Cluster(lab, fleet, channels)
         for host in lab.hosts():
             cordon = control.UpdateNodeRequest(node=host, availability=objects.AVAILABILITY_CORDONED)
@@ -176,7 +184,7 @@ def _channel(lab: Lab, host: str) -> grpc.Channel:
     return grpc.insecure_channel(f"unix:{lab.socket(host)}", options)
 
 
-def _form(lab: Lab) -> None:
+def _form_cluster(lab: Lab) -> None:
     for host in lab.hosts():
         formation.wait_for_daemon(lab.socket(host), host, lambda: None)
     first, *others = lab.hosts()

@@ -39,7 +39,7 @@ from proto.process.sockets import Sockets
 ADDRESSES = ipaddress.ip_network("10.98.0.0/16")
 JOINS_AT_ONCE = 8
 JOIN_TRIES_MAX = 5
-OPENING_MAX = 8  # first sessions at once
+OPENING_MAX = 8  # hosts that open their first session at the same time
 
 
 @dataclass
@@ -54,8 +54,8 @@ class _LabMachine:
     async def tell(self, address: str, content: bytes, seconds_max: float) -> bytes | None:
         return await self.datagrams.tell(self.address, address, content, seconds_max)
 
-    def later(self, seconds: float, act: Callable[[], object]) -> None:
-        asyncio.get_running_loop().call_later(seconds, act)
+    def later(self, seconds: float, callback: Callable[[], object]) -> None:
+        asyncio.get_running_loop().call_later(seconds, callback)
 
 
 class Fleet:
@@ -68,30 +68,30 @@ class Fleet:
         self._new_machine = new_machine
         self._cut_off = cut_off
         self._shared = Shared()
-        self._hosts: list[Host] = []  # that have power
-        self._numbered = 0
+        self._hosts: list[Host] = []  # the hosts that have not lost power
+        self._created_count = 0
         self._random = random.Random(1)
 
     async def join(self, count: int, voter: str, token: str) -> None:
-        numbers = range(self._numbered + 1, self._numbered + count + 1)
-        self._numbered += count
-        self._shared.host_count = self._numbered
-        new = [Host(f"simulated-{number}", self._new_machine(number), self._shared) for number in numbers]
-        waiting = iter(new)
-        began_s = trio.current_time()
+        numbers = range(self._created_count + 1, self._created_count + count + 1)
+        self._created_count += count
+        self._shared.host_count = self._created_count
+        new_hosts = [Host(f"simulated-{number}", self._new_machine(number), self._shared) for number in numbers]
+        unjoined = iter(new_hosts)
+        started_s = trio.current_time()
 
         async def join_in_turn() -> None:
-            for host in waiting:
+            for host in unjoined:
                 await _join(host, voter, token)
 
         async with trio.open_nursery() as nursery:
             for _ in range(JOINS_AT_ONCE):
                 nursery.start_soon(join_in_turn)
         if count > 1:
-            print(f"{count} hosts joined in {trio.current_time() - began_s:.0f} s", file=sys.stderr)
+            print(f"{count} hosts joined in {trio.current_time() - started_s:.0f} s", file=sys.stderr)
         # Sessions open only after all joins, since every host in session would be told of each further join.
         opening: list[Host] = []
-        for host in new:
+        for host in new_hosts:
             while len(opening := [other for other in opening if not other.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             opening.append(host)
@@ -111,12 +111,14 @@ class Fleet:
             host.connection.moved()
 
     async def crash(self, app: str = "") -> None:
-        found = [(host, task) for host in self._hosts for task, of in host.ready.items() if app in ("", of)]
-        host, task_id = self._random.choice(found)
+        candidates = [
+            (host, task) for host in self._hosts for task, task_app in host.ready.items() if app in ("", task_app)
+        ]
+        host, task_id = self._random.choice(candidates)
         host.crash(task_id)
 
     async def count(self) -> None:
-        pass
+        """Does nothing. The command exists because every reply contains the counters."""
 
     def counters(self) -> dict[str, Any]:
         leaders = [host.connection.leader for host in self._hosts if host.connection.connected]

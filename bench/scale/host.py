@@ -1,4 +1,7 @@
-"""Simulates a worker without containers or a network. Its join, session, pulses and reports use the daemon's code."""
+"""Simulates a worker without containers or a network.
+
+Its join, session, heartbeats and reports use the daemon's code.
+"""
 
 from __future__ import annotations
 
@@ -33,22 +36,22 @@ from proto.process.clock import unix_ms
 from proto.process.sockets import Sockets
 from proto.rules.levels import FEATURE_LEVEL
 
-START_S = 0.2  # of a container
+START_S = 0.2  # how long a simulated container takes to start
 CONFIG = Config()
 _PHASE_S = contextvars.ContextVar("phase_s", default=0.0)
 
 
 def spread_ticks() -> None:
-    """Gives each host's ticker a phase of its own, as the clocks of real hosts have."""
-    due = ticker.next_tick
+    """Shifts each host's periodic timers by a different offset, as real hosts are not synchronised."""
+    real_next_tick = ticker.next_tick
 
-    def shifted(period_s: float) -> float:
+    def shifted_next_tick(period_s: float) -> float:
         if period_s <= 0:
-            return due(period_s)
-        at_s = due(period_s) + _PHASE_S.get() % period_s
+            return real_next_tick(period_s)
+        at_s = real_next_tick(period_s) + _PHASE_S.get() % period_s
         return at_s - period_s if at_s - period_s * 1.1 > trio.current_time() else at_s
 
-    ticker.next_tick = shifted
+    ticker.next_tick = shifted_next_tick
 
 
 @dataclass
@@ -72,9 +75,9 @@ class Machine(Protocol):
     def peers(self, ca_pem: bytes, key_pem: bytes, certificate_pem: bytes) -> Peers: ...
 
     async def tell(self, address: str, content: bytes, seconds_max: float) -> bytes | None:
-        """Does what `ProbeSocket.tell` does."""
+        """Sends `content` to a host's probe port and returns the reply, like `ProbeSocket.tell`."""
 
-    def later(self, seconds: float, act: Callable[[], object]) -> None: ...
+    def later(self, seconds: float, callback: Callable[[], object]) -> None: ...
 
 
 class _WatchedTransport(RemoteTransport):
@@ -99,7 +102,7 @@ class Host:
         self._shared = shared
         self.power = trio.CancelScope()
         self.ready: dict[str, str] = {}  # task id -> app
-        self._apps: dict[str, str] = {}  # the same for all tasks
+        self._apps: dict[str, str] = {}  # task id -> app, including tasks that are not ready
         self._key = keys.new_private_key()
         self._reports = Reports()
         self._statuses: dict[str, objects.TaskStatus] = {}
@@ -148,7 +151,7 @@ class Host:
             self,
             reply.node_id,
             self._peers,
-            self._open_line,
+            self._open_transport,
             lambda: None,
             lambda: voters,
             trio.sleep_forever,
@@ -165,24 +168,26 @@ class Host:
         await self._peers.close()
 
     def crash(self, task_id: str) -> None:
-        self._set(task_id, objects.TASK_STATE_FAILED)
+        self._set_task_state(task_id, objects.TASK_STATE_FAILED)
 
-    def _open_line(self, to: Leader) -> Transport:
+    def _open_transport(self, leader: Leader) -> Transport:
         self._shared.counts["sessions"] += 1
-        channel = self._peers.channel(to.node_id, to.address, to.api_port)
+        channel = self._peers.channel(leader.node_id, leader.address, leader.api_port)
         session = channel.stream_stream(
-            "/fairway.v1.Host/Session", request_serializer=self._written, response_deserializer=self._read
+            "/fairway.v1.Host/Session",
+            request_serializer=self._serialize_report,
+            response_deserializer=self._parse_instruction,
         )
-        return _WatchedTransport(session(), self._machine, to.address, self._session_ended)
+        return _WatchedTransport(session(), self._machine, leader.address, self._session_ended)
 
     def _session_ended(self) -> None:
         self._shared.counts["sessions_ended"] += not self.power.cancel_called
 
-    def _written(self, report: HostReport) -> bytes:
+    def _serialize_report(self, report: HostReport) -> bytes:
         self._shared.counts["reports"] += 1
         return report.SerializeToString()
 
-    def _read(self, data: bytes) -> HostInstruction:
+    def _parse_instruction(self, data: bytes) -> HostInstruction:
         self._shared.counts["instructions"] += 1
         self._shared.counts["bytes"] += len(data)
         return read_instruction(data)
@@ -208,7 +213,7 @@ class Host:
             self._apply(instruction.state)
         for task_id, (service_id, revision) in list(self._stopping.items()):
             if Withdrawals.told_by(instruction).cover(service_id, revision):
-                self._set(task_id, objects.TASK_STATE_EXITED)
+                self._set_task_state(task_id, objects.TASK_STATE_EXITED)
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:
         pass
@@ -227,34 +232,34 @@ class Host:
         if state.complete:
             removed = self._statuses.keys() - {task.meta.id for task in tasks}
         for task_id in removed & self._statuses.keys():
-            self._set(task_id, objects.TASK_STATE_EXITED)
+            self._set_task_state(task_id, objects.TASK_STATE_EXITED)
             del self._statuses[task_id], self._apps[task_id]
             self._reports.forget_task(task_id)
         for task in tasks:
-            self._follow(task, state.revision)
+            self._reconcile_task(task, state.revision)
         self._images |= {task.image_digest for task in tasks}
         self._reports.images(sorted(self._images))
         if not state.unconfirmed:
             self._reports.confirm(state.revision)
         self._reports.network(state.revision)
 
-    def _follow(self, task: objects.Task, revision: int) -> None:
+    def _reconcile_task(self, task: objects.Task, revision: int) -> None:
         task_id = task.meta.id
-        wanted = task.desired == objects.DESIRED_STATE_RUNNING
+        should_run = task.desired == objects.DESIRED_STATE_RUNNING
         if task_id not in self._statuses:
             self._statuses[task_id] = objects.TaskStatus()
             self._apps[task_id] = task.app
-            if wanted:
+            if should_run:
                 self._shared.counts["tasks_started"] += 1
-                self._set(task_id, objects.TASK_STATE_PREPARING)
-                self._machine.later(START_S, partial(self._set, task_id, objects.TASK_STATE_RUNNING))
+                self._set_task_state(task_id, objects.TASK_STATE_PREPARING)
+                self._machine.later(START_S, partial(self._set_task_state, task_id, objects.TASK_STATE_RUNNING))
             else:
-                self._set(task_id, objects.TASK_STATE_EXITED)
-        elif not wanted and self._statuses[task_id].state < objects.TASK_STATE_STOPPING:
+                self._set_task_state(task_id, objects.TASK_STATE_EXITED)
+        elif not should_run and self._statuses[task_id].state < objects.TASK_STATE_STOPPING:
             self._stopping[task_id] = task.service_id, revision
-            self._set(task_id, objects.TASK_STATE_STOPPING)
+            self._set_task_state(task_id, objects.TASK_STATE_STOPPING)
 
-    def _set(self, task_id: str, state: objects.TaskState.ValueType) -> None:
+    def _set_task_state(self, task_id: str, state: objects.TaskState.ValueType) -> None:
         status = self._statuses.get(task_id)
         if status is None or state <= status.state:
             return
@@ -266,8 +271,8 @@ class Host:
             self.ready[task_id] = self._apps[task_id]
         else:
             self.ready.pop(task_id, None)
-        if gone := state >= objects.TASK_STATE_EXITED:
+        if has_ended := state >= objects.TASK_STATE_EXITED:
             status.exit_code = int(state == objects.TASK_STATE_FAILED)
             status.finished_unix_ms = unix_ms()
             self._stopping.pop(task_id, None)
-        self._reports.task(task_id, status, gone, unix_ms())
+        self._reports.task(task_id, status, has_ended, unix_ms())

@@ -14,7 +14,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import HostInstruction, HostItem, HostState
 
 _Field = descriptor_pb2.FieldDescriptorProto
-_KEPT = ("task", "image")
+_DECODED_FIELDS = ("task", "image")
 
 
 def _merged_instruction() -> Any:
@@ -22,14 +22,16 @@ def _merged_instruction() -> Any:
     items = file.message_type.add(name="Items")
     for item_field in HostItem.DESCRIPTOR.fields:
         if item_field.type in (_Field.TYPE_MESSAGE, _Field.TYPE_STRING):
-            label = _Field.LABEL_REPEATED if item_field.name in _KEPT else _Field.LABEL_OPTIONAL
+            label = _Field.LABEL_REPEATED if item_field.name in _DECODED_FIELDS else _Field.LABEL_OPTIONAL
             items.field.add(name=item_field.name, number=item_field.number, type=_Field.TYPE_BYTES, label=label)
-    for name, real, field, inner in (
+    for name, message_type, field, type_name in (
         ("State", HostState, "put", ".Items"),
         ("All", HostInstruction, "state", ".State"),
     ):
-        number = real.DESCRIPTOR.fields_by_name[field].number
-        file.message_type.add(name=name).field.add(name=field, number=number, type=_Field.TYPE_MESSAGE, type_name=inner)
+        number = message_type.DESCRIPTOR.fields_by_name[field].number
+        file.message_type.add(name=name).field.add(
+            name=field, number=number, type=_Field.TYPE_MESSAGE, type_name=type_name
+        )
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("All"))

@@ -18,7 +18,7 @@ from bench.table import Report, Row, aligned
 from lab.layout import LabError
 
 SIZES = sized((50, 250, 1_000), (10,))
-HOSTS_MAX = 15_000  # that fit into the lab's address pool
+HOSTS_MAX = 15_000  # the most that fit into the lab's address pool
 BASE_SIZE = 50
 STARVED_SIZE = 1_000
 TARGET_SIZES = (1_000, 5_000)
@@ -46,7 +46,7 @@ QUANTITIES = {
     "memory": Quantity("memory", "MB", (400, 1_500)),
 }
 ROWS = (*QUANTITIES, "starved", "services", "worker")
-_IN_TURN = ("restart", "published", "deploy", "join", "leader", "starved", "loss")
+_ACTION_ORDER = ("restart", "published", "deploy", "join", "leader", "starved", "loss")
 
 
 @dataclass
@@ -57,13 +57,17 @@ class ScaleReport(Report):
 
     def check(self, what: str, unit: str, value: float | None, limit: float) -> None:
         """Adds a row with an upper limit. A `value` of None means that it could not be measured."""
-        values, met = ([], None) if value is None else ([value], value <= limit)
+        values = [] if value is None else [value]
+        met = None if value is None else value <= limit
         self.rows.append(Row(what, unit, values, "", [], "", None, f"at most {limit:g}", met))
 
     def to_json(self) -> str:
-        costs = {size: {name: dataclasses.asdict(cost) for name, cost in of.items()} for size, of in self.costs.items()}
-        more = {"figures": self.figures, "costs": costs, "worker": self.worker}
-        return json.dumps(json.loads(super().to_json()) | more, indent=2) + "\n"
+        costs = {
+            size: {name: dataclasses.asdict(cost) for name, cost in size_costs.items()}
+            for size, size_costs in self.costs.items()
+        }
+        extra_fields = {"figures": self.figures, "costs": costs, "worker": self.worker}
+        return json.dumps(json.loads(super().to_json()) | extra_fields, indent=2) + "\n"
 
     def text(self) -> str:
         heading = ["", *(f"{size:,} hosts" for size in self.figures), *(f"target, {size:,}" for size in TARGET_SIZES)]
@@ -74,8 +78,8 @@ class ScaleReport(Report):
             table.append([f"{quantity.label}, {quantity.unit}", *cells])
         verdicts = {True: "met", False: "MISSED", None: "not measured"}
         bars = [[row.what, shown(*row.fairway), row.unit, row.bar, verdicts[row.met]] for row in self.rows]
-        parts = [[self.title], aligned(table) if self.figures else [], aligned(bars), self.notes]
-        return "\n\n".join("\n".join(part) for part in parts if part)
+        sections = [[self.title], aligned(table) if self.figures else [], aligned(bars), self.notes]
+        return "\n\n".join("\n".join(section) for section in sections if section)
 
 
 def shown(value: float | None = None) -> str:
@@ -85,15 +89,19 @@ def shown(value: float | None = None) -> str:
 def measure(
     _sides: Sequence[str] = (), sizes: Sequence[int] = (), rows: Sequence[str] = (), profiles: Path | None = None
 ) -> Report:
-    """Measures all rows at SIZES by default, and then starves the leader only from STARVED_SIZE on."""
+    """Measures the given rows at the given cluster sizes, by default all rows at SIZES.
+
+    Unless rows are named, the "starved" row is measured only with at least STARVED_SIZE hosts.
+    """
     report = ScaleReport("scale", f"CPU of the leader of three voters, with {TASKS_PER_HOST} tasks on each host")
-    wanted = set(rows or ROWS)
-    if wanted - {"services", "worker"}:
+    selected_rows = set(rows or ROWS)
+    if selected_rows - {"services", "worker"}:
         for size in sorted(sizes or SIZES):
-            _measure_size(report, size, wanted - ({"starved"} if not rows and size < STARVED_SIZE else set()), profiles)
-    if "services" in wanted:
+            skipped_rows = {"starved"} if not rows and size < STARVED_SIZE else set()
+            _measure_size(report, size, selected_rows - skipped_rows, profiles)
+    if "services" in selected_rows:
         _measure_services(report, profiles)
-    if "worker" in wanted:
+    if "worker" in selected_rows:
         _measure_worker(report, max(sizes) if sizes and rows else WORKER_HOSTS)
     report.notes.append("The leader's CPU for a change is without what it takes while idle. Memory is a voter's peak.")
     if profiles:
@@ -101,38 +109,38 @@ def measure(
     return report
 
 
-def _measure_size(report: ScaleReport, size: int, wanted: set[str], profiles: Path | None) -> None:
+def _measure_size(report: ScaleReport, size: int, selected_rows: set[str], profiles: Path | None) -> None:
     costs = report.costs.setdefault(size, {})
     figures = report.figures.setdefault(size, {})
     try:
         with running_cluster(bool(profiles)) as cluster:
             rows = Rows(cluster, profiles)
             costs["fill"], costs["idle"] = rows.fill(size), rows.idle()
-            for name in _IN_TURN:
-                if name in wanted:
+            for name in _ACTION_ORDER:
+                if name in selected_rows:
                     costs[name] = getattr(rows, name)()
                 figures["memory"] = max(figures.get("memory", 0), rows.memory_mb())
     except LabError as error:
         report.notes.append(f"At {size:,} hosts: {error}")
         report.check(f"the run at {size:,} hosts", "", None, 0)
     figures |= {name: cost.leader_s for name, cost in costs.items() if name in QUANTITIES}
-    _check_size(report, size, wanted)
+    _check_size(report, size, selected_rows)
 
 
-def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
-    """Checks a size against the targets of the next size that has some."""
+def _check_size(report: ScaleReport, size: int, selected_rows: set[str]) -> None:
+    """Adds the rows that compare one size's figures with the targets of the next size in TARGET_SIZES."""
     figures = report.figures[size]
     costs = report.costs[size]
     column = int(size > TARGET_SIZES[0])
     for name, quantity in QUANTITIES.items():
-        if name in wanted and quantity.targets and size >= TARGET_SIZES[0]:
+        if name in selected_rows and quantity.targets and size >= TARGET_SIZES[0]:
             report.check(
                 f"{quantity.label}, {size:,} hosts", quantity.unit, figures.get(name), quantity.targets[column]
             )
     if size == TARGET_SIZES[0] and "restart" in figures and (base := report.figures.get(BASE_SIZE, {}).get("restart")):
         report.check(f"a restart, {size:,} hosts / {BASE_SIZE}", "", figures["restart"] / base, GROWTH_MAX)
     for name, label in (("leader", "a change of leader"), ("starved", "a starved leader")):
-        if name in wanted:
+        if name in selected_rows:
             replaced = costs[name].tasks_started if name in costs else None
             report.check(f"replaced after {label}, {size:,} hosts", "tasks", replaced, 0)
     if "starved" in costs:
@@ -141,15 +149,15 @@ def _check_size(report: ScaleReport, size: int, wanted: set[str]) -> None:
 
 def _measure_services(report: ScaleReport, profiles: Path | None) -> None:
     """Compares the cost of changes with few and with many services. Each has one task, and an app has five."""
-    found = []
+    costs = []
     with running_cluster(bool(profiles)) as cluster:
         rows = Rows(cluster, profiles)
         cluster.join(SERVICE_HOSTS)
         for count in (FEW_SERVICES, MANY_SERVICES):
             rows.add_apps([SMALL_APP] * ((count - cluster.tasks) // len(SMALL_APP)))
             rows.idle()
-            found.append((rows.restart().leader_s, rows.deploy(SMALL_APP).leader_s))
-    for label, few, many in zip(("a restart", "one more app"), *found, strict=True):
+            costs.append((rows.restart().leader_s, rows.deploy(SMALL_APP).leader_s))
+    for label, few, many in zip(("a restart", "one more app"), *costs, strict=True):
         report.check(
             f"{label}, {MANY_SERVICES:,} services / {FEW_SERVICES}", "", many / few if few else None, GROWTH_MAX
         )
@@ -159,6 +167,6 @@ def _measure_services(report: ScaleReport, profiles: Path | None) -> None:
 def _measure_worker(report: ScaleReport, hosts: int) -> None:
     command = ["unshare", "--net", sys.executable, "-m", "bench.scale.worker", str(hosts)]
     report.worker = json.loads(output_of(command, "the worker"))
-    what = f"a worker that knows {hosts * TASKS_PER_HOST:,} tasks: an endpoint changes"
-    report.check(what, "ms", report.worker["endpoint_ms"], WORKER_CHANGE_MS_MAX)
+    label = f"a worker that knows {hosts * TASKS_PER_HOST:,} tasks: an endpoint changes"
+    report.check(label, "ms", report.worker["endpoint_ms"], WORKER_CHANGE_MS_MAX)
     report.notes.append("That worker: " + ", ".join(f"{name} {value:.3g}" for name, value in report.worker.items()))

@@ -11,8 +11,8 @@ from pathlib import Path
 from bench.scale.measure import QUANTITIES, TARGET_SIZES, Quantity, shown
 
 COLUMNS = 3
-WIDTH = 290  # of a panel
-HEIGHT = 190  # of a panel
+WIDTH = 290  # width of one panel
+HEIGHT = 190  # height of one panel
 LEFT = 46  # left margin
 RIGHT = 22  # right margin
 TOP = 40  # top margin
@@ -26,12 +26,20 @@ def picture(figures: Mapping[int, Mapping[str, float]]) -> str:
     """Returns the SVG. `figures` is keyed by the number of hosts, and then by the keys of QUANTITIES."""
     sizes = sorted({*figures, *TARGET_SIZES})
     panels = [
-        "".join(_panel(quantity, sizes, {size: of[name] for size, of in sorted(figures.items()) if of.get(name)}))
+        "".join(
+            _panel(
+                quantity,
+                sizes,
+                {size: size_figures[name] for size, size_figures in sorted(figures.items()) if size_figures.get(name)},
+            )
+        )
         for name, quantity in QUANTITIES.items()
     ]
     legend = [("● measured", MEASURED), ("○ target", TARGET), ("hosts from left to right;", "black")]
     legend.append(("both axes are logarithmic", "black"))
-    panels.append("".join(_text(LEFT, 70 + 20 * row, label, "start", ink) for row, (label, ink) in enumerate(legend)))
+    panels.append(
+        "".join(_text(LEFT, 70 + 20 * row, label, "start", colour) for row, (label, colour) in enumerate(legend))
+    )
     width = COLUMNS * WIDTH
     height = math.ceil(len(panels) / COLUMNS) * HEIGHT
     lines = [
@@ -67,8 +75,8 @@ def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]
     yield f'<polyline points="{points}" fill="none" stroke="{MEASURED}" stroke-width="2"/>'
     for size, value in values.items():
         yield f'<circle cx="{x(size)}" cy="{y(value)}" r="3" fill="{MEASURED}"/>'
-        below = value < targets.get(size, 0)
-        yield _text(x(size) + 4, y(value) + (15 if below else -8), shown(value), ink=MEASURED)
+        is_below_target = value < targets.get(size, 0)
+        yield _text(x(size) + 4, y(value) + (15 if is_below_target else -8), shown(value), ink=MEASURED)
 
 
 def _text(x: float, y: float, label: str, anchor: str = "middle", ink: str = "black") -> str:
@@ -77,4 +85,4 @@ def _text(x: float, y: float, label: str, anchor: str = "middle", ink: str = "bl
 
 if __name__ == "__main__":
     results = [json.loads(Path(name).read_text())["figures"] for name in sys.argv[1:]] or sys.exit(__doc__)
-    print(picture({int(size): of for result in results for size, of in result.items()}))
+    print(picture({int(size): figures for result in results for size, figures in result.items()}))

@@ -20,16 +20,16 @@ from bench.scale.worker import TASKS_PER_HOST
 from bench.size import sized
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
-APP = (50, 20, 10, 10, 10)  # replicas of its services
+APP = (50, 20, 10, 10, 10)  # an app is given as the replica counts of its services
 SMALL_APP = (1, 1, 1, 1, 1)
 PUBLIC_APP = (20,)
-APPS_UNDER_WAY_MAX = 5  # while the cluster is filled
+APPS_UNDER_WAY_MAX = 5  # apps that may be starting at once while the cluster is filled
 IDLE_SECONDS = sized(10.0, 1.0)  # the period of the daemon's slowest ticker
 RESTARTS, PUBLISHED_RESTARTS, DEPLOYS, JOINS = sized((10, 2, 3, 3), (1, 1, 1, 1))
 STARVED_SECONDS = 60.0
 STARVED_SHARE = 0.02
 STARVED_PERIOD_SECONDS = 0.1
-VERDICT_SECONDS = 10.0  # beyond a host's limit of silence: a late verdict on it would come within this time
+VERDICT_SECONDS = 10.0  # after a host's heartbeat timeout, the leader would declare it down within this time
 PROFILE_LINES = 35
 
 
@@ -39,7 +39,7 @@ class Cost:
 
     leader_s: float = 0.0
     worker_s: float = 0.0
-    fleet_s: float = 0.0  # idle included
+    fleet_s: float = 0.0  # CPU of the simulated hosts; here, idle use is not subtracted
     elapsed_s: float = 0.0
     instructions: float = 0.0
     reports: float = 0.0
@@ -54,37 +54,38 @@ class Rows:
     def __init__(self, cluster: Cluster, profiles: Path | None) -> None:
         self._cluster = cluster
         self._profiles = profiles
-        self._idle = Cost()
-        self._apps = 0
+        self._idle_cost = Cost()
+        self._app_count = 0
 
     def fill(self, hosts: int) -> Cost:
+        """Joins `hosts` simulated hosts, and deploys TASKS_PER_HOST tasks for each."""
         cluster = self._cluster
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         with self._measured("fill") as cost:
-            full, rest = divmod(hosts * TASKS_PER_HOST, sum(APP))
-            apps = [APP] * full + [(rest,)] * bool(rest)
-            for number, replicas in enumerate(apps, start=1):  # now, while few hosts must be told of the services
+            full_app_count, remaining_tasks = divmod(hosts * TASKS_PER_HOST, sum(APP))
+            apps = [APP] * full_app_count + [(remaining_tasks,)] * bool(remaining_tasks)
+            for number, replicas in enumerate(apps, start=1):  # before the joins, so that few hosts are notified
                 cluster.deploy(f"app-{number}", [0] * len(replicas))
             cluster.join(hosts)
             cluster.settle()
-            print(f"all are in session after {time.monotonic() - began_s:.0f} s", file=sys.stderr, flush=True)
+            print(f"all are in session after {time.monotonic() - started_s:.0f} s", file=sys.stderr, flush=True)
             self.add_apps(apps)
         return cost
 
     def add_apps(self, apps: Sequence[tuple[int, ...]]) -> None:
         cluster = self._cluster
         for replicas in apps:
-            cluster.wait(lambda now: cluster.tasks - now["ready"] < APPS_UNDER_WAY_MAX * sum(APP))
-            self._apps += 1
-            cluster.deploy(f"app-{self._apps}", replicas)
+            cluster.wait(lambda counters: cluster.tasks - counters["ready"] < APPS_UNDER_WAY_MAX * sum(APP))
+            self._app_count += 1
+            cluster.deploy(f"app-{self._app_count}", replicas)
         cluster.settle()
 
     def idle(self) -> Cost:
         """Measures one idle second, which the other rows subtract."""
-        self._idle = Cost()
+        self._idle_cost = Cost()
         with self._measured("idle", IDLE_SECONDS) as cost:
             time.sleep(IDLE_SECONDS)
-        self._idle = cost
+        self._idle_cost = cost
         return cost
 
     def restart(self) -> Cost:
@@ -108,7 +109,7 @@ class Rows:
         return cost
 
     def deploy(self, replicas: tuple[int, ...] = APP) -> Cost:
-        names = [f"more-{self._apps}-{number}" for number in range(DEPLOYS)]
+        names = [f"more-{self._app_count}-{number}" for number in range(DEPLOYS)]
         with self._measured("deploy", DEPLOYS) as cost:
             for name in names:
                 self._cluster.deploy(name, replicas)
@@ -137,13 +138,16 @@ class Rows:
         with self._measured("leader") as cost:
             before = cluster.fleet()
             cluster.lab.restart_daemon(cluster.leader())
-            cluster.settle(lambda now: now["sessions"] >= before["sessions"] + now["hosts"])
+            cluster.settle(lambda counters: counters["sessions"] >= before["sessions"] + counters["hosts"])
         self._wait_recovered()
         cost.tasks_started = cluster.fleet()["tasks_started"] - before["tasks_started"]
         return cost
 
     def starved(self) -> Cost:
-        """Measures the recovery after whichever voter leads could run for only STARVED_SHARE of the time."""
+        """Starves the leader of CPU, and measures the recovery.
+
+        For STARVED_SECONDS, whichever voter is the leader may run for only STARVED_SHARE of the time.
+        """
         cluster = self._cluster
         before = self._cluster.fleet()
         end_s = time.monotonic() + STARVED_SECONDS
@@ -168,17 +172,17 @@ class Rows:
         hosts = self._cluster.fleet()["hosts"]
         idle_wait_s = SILENCE_HEARTBEATS_MAX * max(lengthened_heartbeat_ms(hosts) / 1000, 1) + VERDICT_SECONDS
 
-        def calm(now: Counters) -> bool:
+        def is_stable(counters: Counters) -> bool:
             nonlocal sessions, since_s
-            if now["sessions"] != sessions:
-                sessions = now["sessions"]
+            if counters["sessions"] != sessions:
+                sessions = counters["sessions"]
                 since_s = time.monotonic()
             return time.monotonic() - since_s >= idle_wait_s and self._cluster.ready_hosts() == hosts
 
-        self._cluster.settle(calm)
+        self._cluster.settle(is_stable)
 
     @contextlib.contextmanager
-    def _measured(self, name: str, times: float = 1) -> Iterator[Cost]:
+    def _measured(self, name: str, repetitions: float = 1) -> Iterator[Cost]:
         """Measures the cost of the block. The voter that leads at its end counts as the leader."""
         cluster = self._cluster
         cost = Cost()
@@ -187,23 +191,23 @@ class Rows:
             for pid in pids[:-1]:
                 _signal(pid, signal.SIGUSR1)
         before = cluster.fleet()
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         cpu_before = {pid: exact_cpu_seconds(pid) for pid in pids}
         yield cost
-        elapsed_s = time.monotonic() - began_s
+        elapsed_s = time.monotonic() - started_s
         leader = cluster.leader() or VOTERS[0]
         after = cluster.fleet()
 
         def used_s(host: str, idle_s: float) -> float:
             pid = cluster.pid(host)
-            return max(exact_cpu_seconds(pid) - cpu_before.get(pid, 0.0) - idle_s * elapsed_s, 0.0) / times
+            return max(exact_cpu_seconds(pid) - cpu_before.get(pid, 0.0) - idle_s * elapsed_s, 0.0) / repetitions
 
-        cost.leader_s = used_s(leader, self._idle.leader_s)
-        cost.worker_s = used_s(WORKER, self._idle.worker_s)
-        cost.fleet_s = (after["cpu_s"] - before["cpu_s"]) / times
-        cost.elapsed_s = elapsed_s / times
+        cost.leader_s = used_s(leader, self._idle_cost.leader_s)
+        cost.worker_s = used_s(WORKER, self._idle_cost.worker_s)
+        cost.fleet_s = (after["cpu_s"] - before["cpu_s"]) / repetitions
+        cost.elapsed_s = elapsed_s / repetitions
         for counter in ("instructions", "reports", "bytes", "sessions", "tasks_started"):
-            setattr(cost, counter, (after[counter] - before[counter]) / times)
+            setattr(cost, counter, (after[counter] - before[counter]) / repetitions)
         figures = ", ".join(f"{key} {value:,.3f}".removesuffix(".000") for key, value in vars(cost).items())
         print(f"{after['hosts']} hosts, {name}: {figures}", file=sys.stderr, flush=True)
         if self._profiles and cluster.pid(leader) in pids:

@@ -92,13 +92,16 @@ def items(hosts: int) -> Iterator[HostItem]:
         meta = objects.Meta(id=f"net{app}", name="default", tenant="default")
         yield HostItem(key=f"network/net{app}", network=objects.Network(meta=meta, app=f"app{app}", ordinal=app + 1))
     for number in range(hosts * TASKS_PER_HOST):
-        yield (item := endpoint(number, hosts))
+        item = endpoint(number, hosts)
+        yield item
         if number % hosts == 0:
-            own = item.endpoint
-            task = objects.Task(address=own.address, networks=own.networks, service_id=own.service_id)
-            task.meta.id = own.task_id
+            local_endpoint = item.endpoint
+            task = objects.Task(
+                address=local_endpoint.address, networks=local_endpoint.networks, service_id=local_endpoint.service_id
+            )
+            task.meta.id = local_endpoint.task_id
             task.spec.networks[:] = ["default"]
-            yield HostItem(key=f"task/{own.task_id}", task=task)
+            yield HostItem(key=f"task/{local_endpoint.task_id}", task=task)
 
 
 class Worker:
@@ -109,7 +112,9 @@ class Worker:
         self._saved = SavedView(folder)
 
     async def told_ms(self, state: HostState) -> float:
-        async def take() -> None:
+        """Applies a state from the leader, and returns the milliseconds of CPU that this took."""
+
+        async def apply_state() -> None:
             self.view.apply(state)
             self._saved.note(state)
             desired = self._desired.desired(self.view)
@@ -117,21 +122,21 @@ class Worker:
             await self.network.apply(desired)
 
         state.revision = self.view.revision + 1
-        return await _cpu_ms(take)
+        return await _cpu_ms(apply_state)
 
     async def save(self) -> None:
         await self._saved.save(self.view)
 
 
 async def _cpu_ms(work: Callable[[], Awaitable[object]]) -> float:
-    began = time.process_time()
+    started_s = time.process_time()
     await work()
-    return (time.process_time() - began) * 1000
+    return (time.process_time() - started_s) * 1000
 
 
 async def measure(hosts: int, folder: Path) -> dict[str, float]:
     worker = Worker(folder)
-    found = {"start_ms": await worker.told_ms(HostState(complete=True, put=items(hosts)))}
+    figures = {"start_ms": await worker.told_ms(HostState(complete=True, put=items(hosts)))}
     await worker.save()
     gc.collect()
     steps: dict[str, list[float]] = {}
@@ -146,15 +151,14 @@ async def measure(hosts: int, folder: Path) -> dict[str, float]:
         }.items():
             steps.setdefault(name, []).append(await worker.told_ms(state))
         steps.setdefault("save_ms", []).append(await _cpu_ms(worker.save))
-    found |= {name: statistics.median(values) for name, values in steps.items()}
-    found["endpoint_ms"] = max(found[name] for name in ("withdrawn_ms", "gone_ms", "added_ms"))
-    worker.view.apply(
-        HostState(removed_keys=[key for key, _ in worker.view.items_of("task")])
-    )  # they have no interface
+    figures |= {name: statistics.median(values) for name, values in steps.items()}
+    figures["endpoint_ms"] = max(figures[name] for name in ("withdrawn_ms", "gone_ms", "added_ms"))
+    # Remove the local tasks before the check, since they have no network interface.
+    worker.view.apply(HostState(removed_keys=[key for key, _ in worker.view.items_of("task")]))
     await worker.told_ms(HostState())
-    found["check_ms"] = await _cpu_ms(worker.network.check)
+    figures["check_ms"] = await _cpu_ms(worker.network.check)
     assert not worker.network.drift_count, worker.network.counters.last_drift
-    return found | {"memory_mb": peak_mb(os.getpid())}
+    return figures | {"memory_mb": peak_mb(os.getpid())}
 
 
 def main(hosts: int) -> None:

@@ -12,8 +12,14 @@ from bench.volume import starts, throughput
 def measure(_sides: Sequence[str]) -> Report:
     """Runs the benchmark. Needs about 8 GB on the lab's disk."""
     report = Report("volume", "Volumes: medians and ranges")
-    for part in (starts.by_driver, starts.by_files, starts.by_volumes, throughput.by_workload, throughput.with_a_copy):
-        for row in part():
+    for measure_rows in (
+        starts.by_driver,
+        starts.by_files,
+        starts.by_volumes,
+        throughput.by_workload,
+        throughput.with_a_copy,
+    ):
+        for row in measure_rows():
             print(f"{row.what}: {shown(row.fairway)} {row.unit}", file=sys.stderr, flush=True)
             report.rows.append(row)
     report.notes.append(

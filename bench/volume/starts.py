@@ -26,10 +26,10 @@ from proto.storage_pb2 import Storage
 
 RUNS = sized(5, 1)
 FILE_COUNT, FILES_AT_ONCE = sized((1_000_000, 100_000), (100, 100))
-LATER_MS_MAX = 100
+LATER_MS_MAX = 100  # how much slower a start on a full volume may be than on an empty one
 VOLUME_COUNT, IMAGE_COUNT = sized((1000, 100), (4, 1))
 CPU_MS_MAX = 100
-REST_SECONDS = IDLE_S + 0.3  # after a stop, so that every start has to mount
+REST_SECONDS = IDLE_S + 0.3  # pause after a stop, so that every start has to mount the volume again
 OWNER = "999:999"
 DRIVERS: dict[str, Definition] = {
     "local": {},
@@ -42,7 +42,7 @@ OWNED: dict[str, Definition] = {"local": {"x-fairway": {"owner": OWNER}}, "xfs":
 
 def by_driver() -> Iterator[Row]:
     volumes = {"none": None, **DRIVERS}
-    found: dict[str, list[float]] = {name: [] for name in volumes}
+    start_ms: dict[str, list[float]] = {name: [] for name in volumes}
     with _raw_device() as device, FairwaySide(base_root()) as side:
         with (side.lab.paths.host_state("host-1") / "etc/fairwayd.toml").open("a") as file:
             file.write(f'[[storage.pools]]\nname = "raw"\npath = "{device}"\n')
@@ -51,10 +51,10 @@ def by_driver() -> Iterator[Row]:
         for run in range(RUNS):
             for number, (name, volume) in enumerate(volumes.items()):
                 task = VolumeTask(side, f"new-{run}-{number}", volume)
-                found[name].append(task.start())
+                start_ms[name].append(task.start())
                 task.remove()
     for name in DRIVERS:
-        yield _difference(f"create, mount, start: {name}", found[name], "no volume", found["none"])
+        yield _difference(f"create, mount, start: {name}", start_ms[name], "no volume", start_ms["none"])
 
 
 @contextlib.contextmanager
@@ -69,7 +69,7 @@ def _raw_device() -> Iterator[str]:
 
 
 def by_files() -> Iterator[Row]:
-    """Times starts on a volume with many files. All are in the top folder, so even a listing would show."""
+    """Times starts on a volume with many files. All are in the top folder, so even listing it would be noticed."""
     for name, volume in OWNED.items():
         with FairwaySide(base_root()) as side:
             empty = VolumeTask(side, "empty", volume)
@@ -80,25 +80,25 @@ def by_files() -> Iterator[Row]:
             full.run("sync", "-f", PATH)
             full.stop()
             _cycle(empty)
-            ours, peer = map(list, zip(*((_cycle(full), _cycle(empty)) for _ in range(RUNS)), strict=True))
-        met = statistics.median(ours) - statistics.median(peer) <= LATER_MS_MAX
+            full_ms, empty_ms = map(list, zip(*((_cycle(full), _cycle(empty)) for _ in range(RUNS)), strict=True))
+        met = statistics.median(full_ms) - statistics.median(empty_ms) <= LATER_MS_MAX
         yield _difference(
-            f"start on {FILE_COUNT:,} files: {name}", ours, "empty", peer, f"at most {LATER_MS_MAX} more", met
+            f"start on {FILE_COUNT:,} files: {name}", full_ms, "empty", empty_ms, f"at most {LATER_MS_MAX} more", met
         )
 
 
 def by_volumes() -> Iterator[Row]:
     with FairwaySide(base_root()) as side:
         tasks = {name: VolumeTask(side, name, volume) for name, volume in {"none": None, **OWNED}.items()}
-        alone = {name: _daemon_ms(side, partial(_cycle, task)) for name, task in tasks.items()}
-        idle = _daemon_ms(side, _rest)
+        baseline_ms = {name: _daemon_ms(side, partial(_cycle, task)) for name, task in tasks.items()}
+        idle_ms = _daemon_ms(side, _rest)
         _add_volumes(side)
         for name, task in tasks.items():
-            ours = _daemon_ms(side, partial(_cycle, task))
-            what = f"daemon CPU of start and stop, {VOLUME_COUNT:,} volumes: {name}"
-            met = statistics.median(ours) < CPU_MS_MAX
-            yield _difference(what, ours, "without them", alone[name], f"under {CPU_MS_MAX} in all", met)
-        yield _difference("of which idle", _daemon_ms(side, _rest), "without them", idle)
+            cpu_ms = _daemon_ms(side, partial(_cycle, task))
+            label = f"daemon CPU of start and stop, {VOLUME_COUNT:,} volumes: {name}"
+            met = statistics.median(cpu_ms) < CPU_MS_MAX
+            yield _difference(label, cpu_ms, "without them", baseline_ms[name], f"under {CPU_MS_MAX} in all", met)
+        yield _difference("of which idle", _daemon_ms(side, _rest), "without them", idle_ms)
 
 
 def _add_volumes(side: FairwaySide) -> None:
@@ -109,22 +109,22 @@ def _add_volumes(side: FairwaySide) -> None:
             part = StandalonePart(name=f"other-{number}", storage=storage, node="host-1")
             control.CreatePart(CreatePartRequest(part=part), timeout=WAIT_SECONDS_MAX)
 
-    def created() -> bool:
+    def all_created() -> bool:
         return all(row["created"] for row in json.loads(side.fairway("volume", "ls", "-o", "json")))
 
-    wait(created, "the host has all volumes", WAIT_SECONDS_MAX, poll_seconds=1)
+    wait(all_created, "the host has all volumes", WAIT_SECONDS_MAX, poll_seconds=1)
 
 
 def _daemon_ms(side: FairwaySide, action: Callable[[], object]) -> list[float]:
     """Returns the CPU milliseconds that fairwayd uses for each run of `action`, as leader and as the task's host."""
     pids = side.daemon_pids()["fairwayd"]
-    found = []
+    cpu_ms = []
     action()
     for _ in range(RUNS):
         before_seconds = cpu_seconds(pids)
         action()
-        found.append((cpu_seconds(pids) - before_seconds) * 1000)
-    return found
+        cpu_ms.append((cpu_seconds(pids) - before_seconds) * 1000)
+    return cpu_ms
 
 
 def _cycle(task: VolumeTask) -> float:
@@ -140,6 +140,16 @@ def _rest() -> None:
 
 
 def _difference(
-    what: str, ours: list[float], peer_name: str, peer: list[float], bar: str = "", met: bool | None = None
+    label: str, values: list[float], peer_name: str, peer_values: list[float], bar: str = "", met: bool | None = None
 ) -> Row:
-    return Row(what, "ms", ours, peer_name, peer, "more", statistics.median(ours) - statistics.median(peer), bar, met)
+    return Row(
+        label,
+        "ms",
+        values,
+        peer_name,
+        peer_values,
+        "more",
+        statistics.median(values) - statistics.median(peer_values),
+        bar,
+        met,
+    )

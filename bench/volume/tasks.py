@@ -10,10 +10,10 @@ from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import wait
 
 WAIT_SECONDS_MAX = 60.0
-POLL_SECONDS = 0.1  # answering costs the daemon CPU time, which is measured
+POLL_SECONDS = 0.1  # each poll costs the daemon CPU time, which is being measured
 PATH = "/data"
 
-Definition = Mapping[str, object]  # of a volume in a Compose file
+Definition = Mapping[str, object]  # a volume's definition in a Compose file
 
 
 def image(file_system: str, size: str, **options: object) -> Definition:
@@ -39,10 +39,10 @@ class VolumeTask:
 
     def start(self) -> float:
         """Starts the task, and returns the milliseconds from the request until the container ran."""
-        asked_ms = time.time() * 1000
+        requested_ms = time.time() * 1000
         self._side.scale(self._app, 1)
         wait(lambda: self._side.running_count(self._app) == 1, f"{self._app} runs", WAIT_SECONDS_MAX, POLL_SECONDS)
-        return max(task.status.started_unix_ms for task in self._side.tasks(self._app)) - asked_ms
+        return max(task.status.started_unix_ms for task in self._side.tasks(self._app)) - requested_ms
 
     def stop(self) -> None:
         self._side.scale(self._app, 0)
@@ -54,18 +54,18 @@ class VolumeTask:
     def remove(self) -> None:
         """Removes the app, and waits until the volume's data is deleted, so that this disturbs no later measurement."""
         pool = self._side.lab.paths.host_state("host-1") / "fairway/volumes"
-        listed = json.loads(self._side.fairway("volume", "ls", "-o", "json"))
-        ids = [row["meta"]["id"] for row in listed if row["app"] == self._app]
+        volumes = json.loads(self._side.fairway("volume", "ls", "-o", "json"))
+        ids = [row["meta"]["id"] for row in volumes if row["app"] == self._app]
         self._side.fairway("rm", self._app, "--volumes")
 
-        def gone() -> bool:
+        def is_gone() -> bool:
             return all(row["app"] != self._app for row in json.loads(self._side.fairway("volume", "ls", "-o", "json")))
 
-        wait(gone, f"the volume of {self._app} is gone", WAIT_SECONDS_MAX, POLL_SECONDS)
+        wait(is_gone, f"the volume of {self._app} is gone", WAIT_SECONDS_MAX, POLL_SECONDS)
         for entry in self._side.fairway("trash", "ls", "-q", self._app).split():
             self._side.fairway("trash", "rm", entry)
 
-        def deleted() -> bool:
+        def is_deleted() -> bool:
             return not any(any(pool.glob(f"*{volume_id}")) for volume_id in ids)
 
-        wait(deleted, f"the data of {self._app} are deleted", WAIT_SECONDS_MAX, POLL_SECONDS)
+        wait(is_deleted, f"the data of {self._app} are deleted", WAIT_SECONDS_MAX, POLL_SECONDS)

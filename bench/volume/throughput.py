@@ -48,7 +48,10 @@ def by_workload() -> Iterator[Row]:
 
 
 def with_a_copy() -> Iterator[Row]:
-    """Measures volumes that have a copy. Each run lasts from one point to the next, so it includes a transfer."""
+    """Measures volumes that have a copy on another host.
+
+    Each run lasts from one replication point to the next, so it includes a transfer.
+    """
     synced = Workload(WORKLOADS[-1].name, f"{WORKLOADS[-1].options} --runtime={POINT_SECONDS}")
     for name in ("ext4", "btrfs"):
         volume = image(name, "3g", copies=1, interval=f"{2 * POINT_SECONDS}s")
@@ -82,18 +85,19 @@ def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], h
 
 def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
     names = list(runners)
-    found: dict[str, list[float]] = {name: [] for name in names}
+    rates: dict[str, list[float]] = {name: [] for name in names}
     for _ in range(RUNS):
         for name in names:
-            found[name].append(_fio(runners[name], workload.options))
+            rates[name].append(_fio(runners[name], workload.options))
         names.append(names.pop(0))
     for name in runners:
         if name == "bare":
             continue
-        ratio = quotient(found[name], found["bare"])
+        ratio = quotient(rates[name], rates["bare"])
         ratio_min = RATIOS_MIN.get(name)
-        bar, met = (f"at least {ratio_min}", (ratio or 0) >= ratio_min) if ratio_min else ("", None)
-        yield Row(f"{workload.name}: {name}", "MB/s", found[name], "bare", found["bare"], "of bare", ratio, bar, met)
+        bar = f"at least {ratio_min}" if ratio_min else ""
+        met = (ratio or 0) >= ratio_min if ratio_min else None
+        yield Row(f"{workload.name}: {name}", "MB/s", rates[name], "bare", rates["bare"], "of bare", ratio, bar, met)
 
 
 def _fio(runner: Runner, options: str) -> float:
