@@ -1,1 +1,1 @@
-"""Provides what all plans read and write: tasks, services, leases, budgets, quotas and pending reasons."""
+"""Holds the logic that all planners share: tasks, services, leases, budgets, quotas and pending reasons."""

@@ -18,15 +18,12 @@ from daemon.node.errors import Kind, Refused
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-# Ports on hosts: which two clash, and which a task takes on its own host. Pure.
+HostPort = tuple[str, int, str]  # protocol, number, address (empty for every address of the host)
 
 
-HostPort = tuple[str, int, str]  # protocol, number, address ("": every address of the host)
-
-
-def clash(one: HostPort, other: HostPort) -> bool:
+def clash(first: HostPort, second: HostPort) -> bool:
     """Returns whether both are the same port at overlapping addresses."""
-    return one[:2] == other[:2] and (one[2] == other[2] or not one[2] or not other[2])
+    return first[:2] == second[:2] and (first[2] == second[2] or not first[2] or not second[2])
 
 
 def host_port(port: objects.PortSpec) -> HostPort:
@@ -44,8 +41,8 @@ def port_text(port: HostPort) -> str:
     return f"{number}/{protocol}" + (f" at {address}" if address else "")
 
 
-ORDINAL_MAX = 65_535  # of nodes (it is a connection mark) and of networks
-FLOATING_PREFIX = "floating/"  # begins the names of their leases
+ORDINAL_MAX = 65_535  # the highest number of a network or a node; a node's number is used as a connection mark
+FLOATING_PREFIX = "floating/"  # begins the lease name of a floating address
 RESERVED_ADDRESSES = 3  # of a host's block: network, tunnel (first host address), broadcast
 
 
@@ -69,8 +66,8 @@ class LeasePool:
     def __init__(self, store: Store) -> None:
         self._leases = store.table(objects.Lease)
         self._cluster = next(iter(store.table(objects.Cluster)), None)
-        self._given: set[str] = set()
-        self._last_ordinals: dict[str, int] = {}  # by what they number
+        self._allocated_names: set[str] = set()
+        self._last_ordinals: dict[str, int] = {}  # by holder type: "node" or "network"
 
     def host_block(self, node_id: str) -> tuple[objects.Lease, str]:
         """Returns a lease and the CIDR of a host's block. The pool's first block stays unused, so that no host's
@@ -84,9 +81,9 @@ class LeasePool:
         size = 1 << (pool.max_prefixlen - bits)
         base = int(pool.network_address)
         vips = ipaddress.IPv4Network(settings.vip_pool)
-        for index in self._after_last(objects.Lease.KIND_HOST_BLOCK, node_id, base, size, count):
+        for index in self._candidate_block_indexes(objects.Lease.KIND_HOST_BLOCK, node_id, base, size, count):
             block = f"{ipaddress.ip_address(base + index * size)}/{bits}"
-            if vips.overlaps(ipaddress.IPv4Network(block)):  # a pool that has grown may enclose them
+            if vips.overlaps(ipaddress.IPv4Network(block)):  # a host pool that has grown may enclose the VIPs
                 continue
             lease = self._take(f"block/{block}", objects.Lease.KIND_HOST_BLOCK, node_id)
             if lease is not None:
@@ -113,28 +110,28 @@ class LeasePool:
     ) -> tuple[objects.Lease, str]:
         """Returns a lease and a virtual address for a service or an import. Raises Refused (EXHAUSTED)."""
         pool = ipaddress.ip_network(self._settings().vip_pool)
-        found = self._address(pool, 1, "vip", kind, holder_id)
-        if found is None:
+        allocation = self._address(pool, 1, "vip", kind, holder_id)
+        if allocation is None:
             raise Refused(
                 f"no virtual address is left for another service: all of {pool} are taken; remove services that "
                 "are not needed, or enlarge it with `fairway network grow --vip-pool`",
                 Kind.EXHAUSTED,
             )
-        return found
+        return allocation
 
     def task_address(self, node: objects.Node, task_id: str) -> tuple[objects.Lease, str]:
         """Returns a lease and an address in the node's block: never its network, tunnel or broadcast address. Raises
         Refused (EXHAUSTED)."""
         block = ipaddress.ip_network(node.network.block)
-        found = self._address(block, 2, "address", objects.Lease.KIND_TASK_ADDRESS, task_id)
-        if found is None:
+        allocation = self._address(block, 2, "address", objects.Lease.KIND_TASK_ADDRESS, task_id)
+        if allocation is None:
             raise Refused(
                 f"no address is left on {node.meta.name}: all {task_address_count(node)} of its block {block} "
                 "are taken "
                 "by tasks that run there or are being cleaned up",
                 Kind.EXHAUSTED,
             )
-        return found
+        return allocation
 
     def published_port(self, port: PortLease, service_id: str) -> objects.Lease | None:
         """Returns a lease, or None if exactly this port is taken. daemon/state/ports.py checks other clashes."""
@@ -160,25 +157,27 @@ class LeasePool:
             raise Refused("this cluster is not initialised yet: run `fairway init`", Kind.NOT_POSSIBLE)
         return self._cluster.network
 
-    def _ordinal(self, what: str, kind: objects.Lease.Kind.ValueType, holder_id: str) -> tuple[objects.Lease, int]:
-        if what not in self._last_ordinals:
+    def _ordinal(
+        self, holder_type: str, kind: objects.Lease.Kind.ValueType, holder_id: str
+    ) -> tuple[objects.Lease, int]:
+        if holder_type not in self._last_ordinals:
             numbers = (int(name.rpartition("/")[2]) for name in self._leases.ids_by("kind", kind))
-            self._last_ordinals[what] = max(numbers, default=0)
-        last = self._last_ordinals[what]
+            self._last_ordinals[holder_type] = max(numbers, default=0)
+        last = self._last_ordinals[holder_type]
         for step in range(ORDINAL_MAX):
             number = (last + step) % ORDINAL_MAX + 1
-            lease_taken = self._take(f"ordinal/{what}/{number}", kind, holder_id)
-            if lease_taken is not None:
-                self._last_ordinals[what] = number
-                return lease_taken, number
-        raise Refused(f"no number is left for another {what}: all {ORDINAL_MAX} are taken", Kind.EXHAUSTED)
+            lease = self._take(f"ordinal/{holder_type}/{number}", kind, holder_id)
+            if lease is not None:
+                self._last_ordinals[holder_type] = number
+                return lease, number
+        raise Refused(f"no number is left for another {holder_type}: all {ORDINAL_MAX} are taken", Kind.EXHAUSTED)
 
-    def _after_last(
+    def _candidate_block_indexes(
         self, kind: objects.Lease.Kind.ValueType, holder_id: str, base: int, size: int, count: int
     ) -> Iterator[int]:
         """Yields block indexes: first those after the highest that is taken, then the others."""
         names = self._leases.ids_by("kind", kind)
-        names += [name for name in self._given if name.startswith("block/")]
+        names += [name for name in self._allocated_names if name.startswith("block/")]
         highest = max((socket.inet_aton(name.split("/")[1]) for name in names), default=b"")
         last = max(int.from_bytes(highest) - base, 0) // size
         for step in range(count - 1):
@@ -204,9 +203,9 @@ class LeasePool:
         return None
 
     def _take(self, name: str, kind: objects.Lease.Kind.ValueType, holder_id: str) -> objects.Lease | None:
-        if name in self._given or self._leases.unique("name", name) is not None:
+        if name in self._allocated_names or self._leases.unique("name", name) is not None:
             return None
-        self._given.add(name)
+        self._allocated_names.add(name)
         return _lease(name, kind, holder_id)
 
 

@@ -1,4 +1,4 @@
-"""Says what a drafted change of services means for anonymous volumes, files of images, and data in the trash. Pure."""
+"""Warns about what a change of services does to anonymous volumes, image files and data in the trash. Pure."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_tar
 from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, undo_command
 
-ADVISED_MAX = 5  # commands for the volumes of one service
-_REMOVED = "it is removed, and what it wrote to anonymous volumes goes to the trash; see `fairway trash ls`"
+ADVISED_MAX = 5  # the most recovery commands that are suggested for one service
+_REMOVED_MESSAGE = "it is removed, and what it wrote to anonymous volumes goes to the trash; see `fairway trash ls`"
 
 
 def anonymous_warnings(draft: Draft) -> Iterator[str]:
     changed = sorted(filter(None, draft.changed(Service).values()), key=lambda service: service.meta.name)
     for after in changed:
         before = draft.store.get(Service, after.meta.id)
-        yield from (f"service {after.meta.name}: {message}" for message in _of_service(draft, before, after))
-    yield from _waiting_in_trash(draft, changed)
+        yield from (f"service {after.meta.name}: {message}" for message in _service_warnings(draft, before, after))
+    yield from _trashed_data_warnings(draft, changed)
 
 
 def anonymous_losses(draft: Draft) -> Iterator[Loss]:
@@ -44,7 +44,7 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
             continue
         if is_leaving(after):
             targets = {volume.anonymous.target for volume in ending_with(draft, after) if not volume.anonymous.blank}
-            yield from (data_loss(name, target, _REMOVED) for target in sorted(targets))
+            yield from (data_loss(name, target, _REMOVED_MESSAGE) for target in sorted(targets))
         elif before.generation != after.generation:
             yield from (data_loss(name, target, message) for target, message in _unmounted_data(draft, before, after))
 
@@ -74,26 +74,26 @@ def image_of(draft: Draft, service: Service) -> Image:
     return image_of_digest(draft.store, scopes_for(draft.store, service), service.image_digest) or Image()
 
 
-def _of_service(draft: Draft, before: Service | None, after: Service) -> Iterator[str]:
+def _service_warnings(draft: Draft, before: Service | None, after: Service) -> Iterator[str]:
     if before is not None and not has_trash(draft.store):
-        yield from _before_upgrade(draft, before, after)
+        yield from _old_host_warnings(draft, before, after)
     if is_leaving(after):
         if volumes := ending_with(draft, after):
-            yield _REMOVED
-            yield from itertools.islice(_if_renamed(draft, after, volumes), ADVISED_MAX)
+            yield _REMOVED_MESSAGE
+            yield from itertools.islice(_rename_advice(draft, after, volumes), ADVISED_MAX)
         return
     if before is not None and before.generation == after.generation:
         return
-    known = {*_hidden_parts(draft, before)} if before is not None else set()
-    yield from (part for part in _hidden_parts(draft, after) if part not in known)
+    old_warnings = {*_nested_volume_warnings(draft, before)} if before is not None else set()
+    yield from (warning for warning in _nested_volume_warnings(draft, after) if warning not in old_warnings)
     if before is not None:
         if after.renewed_generation == after.generation and of_service(draft, after):
             yield f"its anonymous volumes go to the trash; `fairway why {after.app}/{after.meta.name}` has the undo"
         yield from (message for _, message in _unmounted_data(draft, before, after))
-        yield from _hidden_files(draft, before, after)
+        yield from _hidden_file_warnings(draft, before, after)
 
 
-def _if_renamed(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> Iterator[str]:
+def _rename_advice(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> Iterator[str]:
     changed = filter(None, draft.changed(Service).values())
     added = [service for service in changed if service.meta.id not in draft.store.table(Service)]
     stored = draft.store.table(App).unique("name", (removed.meta.tenant, removed.app)) or App()
@@ -104,7 +104,7 @@ def _if_renamed(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> It
             yield f"if it is now called {service}, bring the data at {volume.anonymous.target} along: `{command}`"
 
 
-def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[str]:
+def _old_host_warnings(draft: Draft, before: Service, after: Service) -> Iterator[str]:
     is_smaller = after.removing or after.spec.replicas < before.spec.replicas
     old, new = (
         {(mount.kind, mount.source, mount.target) for mount in service.spec.container.mounts}
@@ -115,30 +115,30 @@ def _before_upgrade(draft: Draft, before: Service, after: Service) -> Iterator[s
         yield "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts"
 
 
-def _hidden_parts(draft: Draft, service: Service) -> Iterator[str]:
-    """Names the volumes of the image that lie within a mount which is meant to keep the data."""
+def _nested_volume_warnings(draft: Draft, service: Service) -> Iterator[str]:
+    """Warns about volumes that the image declares inside a mount that is meant to keep the data."""
     mounts = {normal_target(mount.target): mount for mount in service.spec.container.mounts}
     for target in anonymous_targets(mounts.values(), image_of(draft, service).volumes):
-        above = max((mount for mount in mounts if target.startswith(f"{mount}/")), key=len, default="")
-        if above and target not in mounts and mounts[above].source and not mounts[above].read_only:
-            mount = mounts[above]
+        parent = max((mount for mount in mounts if target.startswith(f"{mount}/")), key=len, default="")
+        if parent and target not in mounts and mounts[parent].source and not mounts[parent].read_only:
+            mount = mounts[parent]
             name = f"volume {service.app}/{mount.source}" if mount.kind == Mount.KIND_VOLUME else mount.source
             yield (
                 f"its image declares a volume at {target}, so what is written there goes to an anonymous volume and "
-                f"not to {name}. To keep it there, mount that at {target} instead of {above}"
+                f"not to {name}. To keep it there, mount that at {target} instead of {parent}"
             )
 
 
 def _unmounted_data(draft: Draft, before: Service, after: Service) -> Iterator[tuple[str, str]]:
     """Yields the mount points whose data the service no longer has, each with a warning."""
-    left: dict[str, list[Volume]] = {}
+    volumes_by_target: dict[str, list[Volume]] = {}
     for volume in of_service(draft, after):
-        was, stays = (
+        was_mounted, stays_mounted = (
             is_mounted(volume.anonymous, service.spec, image_of(draft, service)) for service in (before, after)
         )
-        if was and not stays and not volume.anonymous.blank:
-            left.setdefault(volume.anonymous.target, []).append(volume)
-    for target, volumes in sorted(left.items()):
+        if was_mounted and not stays_mounted and not volume.anonymous.blank:
+            volumes_by_target.setdefault(volume.anonymous.target, []).append(volume)
+    for target, volumes in sorted(volumes_by_target.items()):
         names = sorted(map(full_name, volumes))
         message = f"the data at {target} stay in {names_text(names, 'volumes')}, which it no longer mounts"
         for mount in named_mounts(after.spec):
@@ -153,8 +153,8 @@ def _external(draft: Draft, service: Service, mount: Mount) -> Volume | None:
     return draft.store.get(Volume, service.spec.external_volumes.get(mount.source, ""))
 
 
-def _hidden_files(draft: Draft, before: Service, after: Service) -> Iterator[str]:
-    """Names the volumes that hide files of a new build behind those of an earlier one."""
+def _hidden_file_warnings(draft: Draft, before: Service, after: Service) -> Iterator[str]:
+    """Warns about volumes in which the files of an earlier build hide those of the new image."""
     image = image_of(draft, after)
     if before.image_digest == after.image_digest or image.pulled_unix_ms:
         return
@@ -173,8 +173,8 @@ def _hidden_files(draft: Draft, before: Service, after: Service) -> Iterator[str
         )
 
 
-def _waiting_in_trash(draft: Draft, changed: Sequence[Service]) -> Iterator[str]:
-    """Names the data that a new service had in anonymous volumes before it was removed."""
+def _trashed_data_warnings(draft: Draft, changed: Sequence[Service]) -> Iterator[str]:
+    """Warns about a new service whose anonymous volumes went to the trash when it was removed earlier."""
     for service in (service for service in changed if service.meta.id not in draft.store.table(Service)):
         entries = entries_of_app(draft.store, service.meta.tenant, service.app)
         removed = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED)

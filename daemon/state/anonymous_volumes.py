@@ -1,7 +1,8 @@
 """Passes a slot's anonymous volumes from task to task. Pure.
 
-A host creates the folder and reports it. Unlike a named volume it does not pin its tasks: one that starts on another
-host, or beside its predecessor, gets a new one. The older goes to the trash when that task serves.
+A host creates the folder and reports it. Unlike a named volume, it does not pin its tasks: a task that starts on
+another host, or beside its predecessor, gets a new volume. The older volume goes to the trash once that task is ready.
+A volume's holder is the task that last mounted it.
 """
 
 from __future__ import annotations
@@ -78,13 +79,13 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
         return is_mounted(owner, spec_of(task), image)
 
     # Where the image's volumes are not known, one at a former mount point must not draw the task to its host.
-    certain = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
+    known_keys = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
     available = filter(is_available, volumes)
-    return sorted(available, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in certain))
+    return sorted(available, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in known_keys))
 
 
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
-    """Returns whether such tasks have an anonymous volume at its mount point, or may have."""
+    """Returns whether tasks with this spec and image have, or may have, an anonymous volume at `owner.target`."""
     mounts = spec.container.mounts
     if owner.target == LAYER_TARGET:
         return False
@@ -114,12 +115,13 @@ def set_holder(volume: Volume, task: Task) -> None:
 
 
 def clear_holder(volume: Volume) -> None:
-    """Records, in place, that the volume has got other data, which wait for the slot's next task."""
+    """Clears the holder in place after the volume's data were replaced, so that the slot's next task gets it."""
     if volume.HasField("anonymous"):
         set_holder(volume, Task())
 
 
 def ending_with(draft: Draft, service: Service) -> list[Volume]:
+    """Returns the anonymous volumes that go to the trash when the service is removed."""
     return [volume for volume in of_service(draft, service) if not volume.anonymous.files_digest]
 
 
@@ -147,31 +149,35 @@ def overwrite_refusal(volume: Volume) -> str:
 
 
 def is_unsettled(volume: Volume) -> bool:
-    """Returns whether `settle` may have to act: the volume is blank, or has found its name taken."""
-    return bool(_owners(volume)) and (volume.anonymous.blank or volume.meta.name != anonymous_name(volume.anonymous))
+    """Returns whether `settle` may have to act: the volume is blank, or its proper name was taken."""
+    return bool(_owner_keys(volume)) and (
+        volume.anonymous.blank or volume.meta.name != anonymous_name(volume.anonymous)
+    )
 
 
 def settle(draft: Draft, volume: Volume) -> None:
     """Leaves the volume's slot with one volume at its mount point, and deletes a blank one that no task has taken."""
     owner = volume.anonymous
     app = (volume.meta.tenant, volume.app)
-    rivals = [other for other in of_slot(draft, *app, owner.service, owner.slot) if other.anonymous.key == owner.key]
-    current = [rival for rival in rivals if serving(holder_of(draft, rival) or Task())]
-    for other in rivals:
+    candidates = [
+        other for other in of_slot(draft, *app, owner.service, owner.slot) if other.anonymous.key == owner.key
+    ]
+    in_use = [candidate for candidate in candidates if serving(holder_of(draft, candidate) or Task())]
+    for other in candidates:
         holder = holder_of(draft, other)
         if other.HasField("refill") or other.backup_status.HasField("run"):
             continue
         if holder is not None and (holder.status.state != TASK_STATE_LOST or resumable(holder)):
             continue
-        if current:
-            if other.HasField("backup") and not current[0].HasField("backup"):
-                draft.edit(current[0]).backup.CopyFrom(other.backup)
+        if in_use:
+            if other.HasField("backup") and not in_use[0].HasField("backup"):
+                draft.edit(in_use[0]).backup.CopyFrom(other.backup)
             record = new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND)
-            record.displaced = _is_displaced(draft, other, current[0])
+            record.displaced = _is_displaced(draft, other, in_use[0])
             put_in_trash(draft, draft.edit(other), record)
         elif other.anonymous.blank and not other.HasField("backup"):
             put_in_trash(draft, draft.edit(other), new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND))
-    if _owners(draft.get(Volume, volume.meta.id) or Volume()):
+    if _owner_keys(draft.get(Volume, volume.meta.id) or Volume()):
         name_if_free(draft, draft.edit(volume))
         draft.forget_unchanged(Volume, volume.meta.id)
 
@@ -201,12 +207,12 @@ def name_if_free(draft: Draft, volume: Volume) -> None:
 
 
 def _present_volumes(draft: Draft, key: Hashable) -> list[Volume]:
-    latest = (draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owners, key))
-    present = (volume for volume in latest if volume is not None and key in _owners(volume))
-    return sorted(present, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
+    latest = (draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owner_keys, key))
+    volumes = (volume for volume in latest if volume is not None and key in _owner_keys(volume))
+    return sorted(volumes, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
 
 
-def _owners(volume: Volume) -> Sequence[Hashable]:
+def _owner_keys(volume: Volume) -> Sequence[Hashable]:
     if not volume.HasField("anonymous") or volume.removing or in_trash(volume):
         return ()
     slot = volume.meta.tenant, volume.app, volume.anonymous.service, volume.anonymous.slot

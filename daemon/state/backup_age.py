@@ -24,14 +24,17 @@ from spec.volumes.storage import full_name
 
 
 def forgotten_backups(subject: Subject, snapshots: Iterable[BackupSnapshot]) -> list[BackupSnapshot]:
-    """Returns those of the subject's backups that are newer than the cluster remembers."""
+    """Returns the backups of a volume or of the cluster's state that are newer than the cluster remembers."""
     status = status_of(subject)
     known_unix_ms = max(status.stamp_unix_ms, status.adopted_unix_ms, subject.meta.created_unix_ms)
     return [snapshot for snapshot in snapshots if snapshot.stamp_unix_ms > known_unix_ms and not snapshot.incomplete]
 
 
 def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
-    """Records which volumes, and whether the state, are behind their backups. `snapshots` are all at the target."""
+    """Records which volumes, and whether the cluster's state, are older than their backups.
+
+    `snapshots` lists every backup at the target.
+    """
     cluster = own_cluster(draft.store)
     by_name = defaultdict[tuple[str, str], list[BackupSnapshot]](list)
     for snapshot in snapshots:
@@ -46,11 +49,11 @@ def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapsho
 
 
 def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
-    if not (found := forgotten_backups(subject, snapshots)):
+    if not (forgotten := forgotten_backups(subject, snapshots)):
         return
     status = status_of(draft.edit(subject))
-    newest = max(found, key=lambda backup: (not backup.behind, backup.stamp_unix_ms))
-    status.stamp_unix_ms = max(backup.stamp_unix_ms for backup in found)
+    newest = max(forgotten, key=lambda backup: (not backup.behind, backup.stamp_unix_ms))
+    status.stamp_unix_ms = max(backup.stamp_unix_ms for backup in forgotten)
     if not (newest.behind and status.HasField("ahead")):
         _set_ahead(status, newest, target)
 
@@ -62,7 +65,7 @@ def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> N
 
 
 def note_setback(volume: Volume, setback: DiskSetback) -> None:
-    """Records in place that the volume's last backup is ahead, if it was made in the time that its disk has lost."""
+    """Marks the volume's last backup as newer than its data, if its disk was rolled back to before that backup."""
     status = volume.backup_status
     last = status.good.snapshot
     if setback.to_unix_ms < last.unix_ms < setback.noticed_unix_ms and not status.HasField("ahead"):
@@ -70,8 +73,11 @@ def note_setback(volume: Volume, setback: DiskSetback) -> None:
 
 
 def plan_stamp(draft: Draft, subject: Subject) -> None:
-    """Raises the stamp for a backup whose target has just been compared. A backup to another target than the usual one
-    leaves it alone, or it could hide what the usual one has."""
+    """Raises the stamp for the next backup, after `plan_comparison` has checked its target.
+
+    A backup to a target other than the usual one leaves the stamp alone, since raising it could hide newer backups at
+    the usual target.
+    """
     if (stored := draft.store.get(type(subject), subject.meta.id)) is None:
         return
     if (policy := policy_of(stored)) is None or policy.target == status_of(stored).run.target:

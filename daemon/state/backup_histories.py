@@ -1,4 +1,7 @@
-"""Distinguishes a cluster's backups from those of its restored copies, which have the same id. Pure."""
+"""Distinguishes a cluster's backups from those of its restored copies, which have the same cluster id. Pure.
+
+Each restore of the cluster starts a new history, and every backup records the history in which it was made.
+"""
 
 from __future__ import annotations
 
@@ -27,38 +30,38 @@ def history_of(cluster: Cluster) -> str:
 
 def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
     """Sets `foreign` in place. Snapshots of an ancestor history count as the cluster's own until the next one began."""
-    own = set[str]()
+    local_ids = set[str]()
     until_unix_ms = float("inf")
     for history in reversed(["", *cluster.histories]):
-        made = (
+        history_snapshots = (
             snapshot for snapshot in snapshots if (snapshot.cluster_id, snapshot.history) == (cluster.meta.id, history)
         )
-        counted = [backup for backup in made if backup.unix_ms < until_unix_ms]
-        own.update(backup.id for backup in counted)
-        until_unix_ms = min((backup.unix_ms for backup in counted), default=until_unix_ms)
+        local_snapshots = [backup for backup in history_snapshots if backup.unix_ms < until_unix_ms]
+        local_ids.update(backup.id for backup in local_snapshots)
+        until_unix_ms = min((backup.unix_ms for backup in local_snapshots), default=until_unix_ms)
     for snapshot in snapshots:
-        snapshot.foreign = snapshot.id not in own
+        snapshot.foreign = snapshot.id not in local_ids
 
 
 def mark_earlier(snapshots: Sequence[BackupSnapshot], volume: Volume, cluster: Cluster) -> None:
     """Sets `earlier_volume` in place. A volume that was restored from an earlier one continues its series."""
-    own = (series_of(volume), volume.backup_status.restored.restore.series)
+    volume_series = (series_of(volume), volume.backup_status.restored.restore.series)
     for snapshot in snapshots:
         if volume.meta.id and snapshot.volume == full_name(volume) and not (snapshot.foreign or snapshot.incomplete):
-            snapshot.earlier_volume = snapshot.history == history_of(cluster) and snapshot.series not in own
+            snapshot.earlier_volume = snapshot.history == history_of(cluster) and snapshot.series not in volume_series
 
 
-def of_cluster(snapshots: Sequence[BackupSnapshot], named: str) -> list[BackupSnapshot]:
+def of_cluster(snapshots: Sequence[BackupSnapshot], selector: str) -> list[BackupSnapshot]:
     """Returns the snapshots of one cluster, named as NAME or ID[/HISTORY], or of the only one. Raises Refused."""
-    cluster, _, history = named.partition("/")
-    found = [
+    cluster, _, history = selector.partition("/")
+    matches = [
         snapshot
         for snapshot in snapshots
         if cluster in ("", snapshot.cluster_id, snapshot.cluster_name) and history in ("", snapshot.history or ORIGINAL)
     ]
-    if len({backup.cluster_id for backup in found}) > 1 or (snapshots and not found):
+    if len({backup.cluster_id for backup in matches}) > 1 or (snapshots and not matches):
         raise Refused(f"the backups are of other clusters, or of several; {choices(snapshots)}")
-    return found
+    return matches
 
 
 def require_one_history(snapshots: Sequence[BackupSnapshot]) -> None:

@@ -14,11 +14,11 @@ from spec.formatting import bytes_text, plural, utc_text
 from spec.volumes.backups import DUMP, ID_CHARACTERS, STOPPED
 
 RECENT_MS = 48 * 3_600_000
-KNOWN_MAX = 128  # backups of one volume or target
+KNOWN_MAX = 128  # the most backups that the cluster remembers of one volume or target
 SHRUNK_FACTOR = 4
-SHRUNK_BYTES_MIN = 64 << 10  # of the earlier backup; smaller ones vary too much
-SHRUNK_FILES_MIN = 20  # likewise
-SAMPLE_RUNS_MAX = 100  # of a schedule, from which its interval is estimated
+SHRUNK_BYTES_MIN = 64 << 10  # the least size of the earlier backup; smaller ones vary too much to compare
+SHRUNK_FILES_MIN = 20  # the least number of files in the earlier backup, for the same reason
+SAMPLE_RUNS_MAX = 100  # how many runs of a schedule are used to estimate its interval
 SHOWN_MAX = 5
 
 _PERIODS: dict[str, Callable[[datetime], object]] = {
@@ -34,36 +34,41 @@ def retained_ids(snapshots: Sequence[BackupSnapshot], policy: BackupPolicy) -> s
     """Returns the ids that `keep` covers, by the rules of restic 0.17 and later: a rule that finds fewer periods
     than it asks for also keeps the oldest snapshot. `snapshots` are sorted oldest first."""
     zone = parse_zone(policy.time_zone)
-    kept = set[str]()
+    ids = set[str]()
     for rule, count in policy.keep.ListFields():
         period = _PERIODS.get(rule.name)
-        last_of = {
+        last_id_by_period = {
             period(datetime.fromtimestamp(snapshot.unix_ms / 1000, zone)) if period else snapshot.id: snapshot.id
             for snapshot in snapshots
         }
-        kept.update([*last_of.values()][-count:])
-        if len(last_of) < count and snapshots:
-            kept.add(snapshots[0].id)
-    return kept
+        ids.update([*last_id_by_period.values()][-count:])
+        if len(last_id_by_period) < count and snapshots:
+            ids.add(snapshots[0].id)
+    return ids
 
 
 def expired_backups(
     snapshots: Sequence[BackupSnapshot], policy: BackupPolicy, now_unix_ms: int
 ) -> list[BackupSnapshot]:
-    """Returns the backups to remove from one series, oldest first. A backup that is manual, shrunken or behind
-    displaces no other, and the files of a stopped database displace none of its dumps."""
+    """Returns the backups to remove from one series, oldest first.
+
+    A backup that is manual, has shrunk or is of outdated data (`behind`) never causes another to expire. File backups
+    of a stopped database never cause its dumps to expire.
+    """
     if not policy.keep.ListFields():
         return []
     scheduled = [snapshot for snapshot in snapshots if not (snapshot.manual or snapshot.incomplete)]
-    kept = retained_ids(scheduled, policy) | retained_ids(
+    kept_ids = retained_ids(scheduled, policy) | retained_ids(
         [backup for backup in scheduled if not (backup.shrunk or backup.behind)], policy
     )
     if scheduled and scheduled[-1].kind == STOPPED:
-        kept |= retained_ids([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
-    return [backup for backup in scheduled if backup.id not in kept and backup.unix_ms < now_unix_ms - RECENT_MS]
+        kept_ids |= retained_ids([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
+    return [backup for backup in scheduled if backup.id not in kept_ids and backup.unix_ms < now_unix_ms - RECENT_MS]
 
 
-def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: Iterable[BackupSnapshot]) -> bool:
+def keeps_less(
+    before: BackupPolicy | None, after: BackupPolicy | None, known_backups: Iterable[BackupSnapshot]
+) -> bool:
     """Returns whether the policy change can remove backups that would have stayed."""
     if after is None or after == before or not after.keep.ListFields():
         return False
@@ -74,9 +79,9 @@ def keeps_less(before: BackupPolicy | None, after: BackupPolicy | None, known: I
     if not (before.keep.last and after.cron) or after.cron == before.cron:
         return False
     # The backups show the schedule that made them, which several steps may have changed or removed since.
-    moments = sorted(backup.unix_ms for backup in known if not backup.manual)[-before.keep.last :]
-    made_ms = before.keep.last * median_low([late - early for early, late in pairwise(moments)] or [0])
-    return _reach_ms(after) < 0.9 * max(made_ms, _reach_ms(before) if before.cron else 0)
+    moments = sorted(backup.unix_ms for backup in known_backups if not backup.manual)[-before.keep.last :]
+    observed_reach_ms = before.keep.last * median_low([late - early for early, late in pairwise(moments)] or [0])
+    return _reach_ms(after) < 0.9 * max(observed_reach_ms, _reach_ms(before) if before.cron else 0)
 
 
 def _reach_ms(policy: BackupPolicy) -> float:
@@ -97,7 +102,7 @@ def has_shrunk(snapshot: BackupSnapshot, before: BackupSnapshot) -> bool:
         (snapshot.bytes - _dump_bytes(snapshot), before.bytes - _dump_bytes(before), SHRUNK_BYTES_MIN),
         (snapshot.files, before.files, SHRUNK_FILES_MIN),
     )
-    return any(then >= least and now * SHRUNK_FACTOR < then for now, then, least in sizes)
+    return any(old_size >= minimum and new_size * SHRUNK_FACTOR < old_size for new_size, old_size, minimum in sizes)
 
 
 def _dump_bytes(snapshot: BackupSnapshot) -> int:
@@ -106,28 +111,29 @@ def _dump_bytes(snapshot: BackupSnapshot) -> int:
 
 def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: BackupPolicy | None) -> None:
     """Replaces `status.known`. If there are too many, drops first those that would expire next."""
-    known = [*map(snapshot_summary, snapshots)]
-    if len(known) > KNOWN_MAX:
-        kept = retained_ids([backup for backup in known if not backup.manual], policy or BackupPolicy())
-        known.sort(key=lambda backup: (backup.shrunk, backup.manual or backup.id in kept, backup.unix_ms))
+    summaries = [*map(snapshot_summary, snapshots)]
+    if len(summaries) > KNOWN_MAX:
+        kept_ids = retained_ids([backup for backup in summaries if not backup.manual], policy or BackupPolicy())
+        summaries.sort(key=lambda backup: (backup.shrunk, backup.manual or backup.id in kept_ids, backup.unix_ms))
     del status.known[:]
-    status.known.extend(sorted(known[-KNOWN_MAX:], key=lambda backup: backup.unix_ms))
+    status.known.extend(sorted(summaries[-KNOWN_MAX:], key=lambda backup: backup.unix_ms))
 
 
 def snapshot_summary(snapshot: BackupSnapshot) -> BackupSnapshot:
-    kept = {name: getattr(snapshot, name) for name in ("unix_ms", "manual", "shrunk", "behind", "bytes", "files")}
-    return BackupSnapshot(id=snapshot.id[:ID_CHARACTERS], **kept)
+    fields = {name: getattr(snapshot, name) for name in ("unix_ms", "manual", "shrunk", "behind", "bytes", "files")}
+    return BackupSnapshot(id=snapshot.id[:ID_CHARACTERS], **fields)
 
 
 def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
     """Adds to the snapshots, in place, what only the cluster knows about them."""
-    known = {backup.id: backup for backup in status.known}
+    summaries_by_id = {backup.id: backup for backup in status.known}
     for snapshot in snapshots:
         snapshot.incomplete = snapshot.incomplete or snapshot.id.startswith(tuple(status.incomplete_ids))
-        if (noted := known.get(snapshot.id[:ID_CHARACTERS])) is not None:
-            snapshot.manual = snapshot.manual or noted.manual
-            snapshot.shrunk = noted.shrunk
-            snapshot.bytes, snapshot.files = snapshot.bytes or noted.bytes, snapshot.files or noted.files
+        if (summary := summaries_by_id.get(snapshot.id[:ID_CHARACTERS])) is not None:
+            snapshot.manual = snapshot.manual or summary.manual
+            snapshot.shrunk = summary.shrunk
+            snapshot.bytes = snapshot.bytes or summary.bytes
+            snapshot.files = snapshot.files or summary.files
 
 
 def format_size(snapshot: BackupSnapshot) -> str:

@@ -21,11 +21,11 @@ from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS
 from spec.volumes.storage import MEMORY, full_name
 
 HOUR_MS = 3_600_000
-OVERDUE_MS = HOUR_MS  # after the scheduled time
-OVERDUE_RUNNING_MS = 24 * HOUR_MS  # likewise
+OVERDUE_MS = HOUR_MS  # how long after its scheduled time a backup counts as overdue
+OVERDUE_RUNNING_MS = 24 * HOUR_MS  # the same, for a backup that is still running
 RETENTION_FAILING_MS = 2 * HOUR_MS  # well above the time for which a stale lock holds
 
-Subject = Volume | BackupTarget  # of backups; a target stands for the cluster's state
+Subject = Volume | BackupTarget  # what is backed up; a target stands for the cluster's state
 
 
 def policy_of(holder: Any) -> BackupPolicy | None:
@@ -42,8 +42,8 @@ def series_of(subject: Subject) -> str:
     return status_of(subject).series or subject.meta.id
 
 
-# In `BackupTarget.tenants`, which is empty while the target is only for the tenants that are not isolated.
-NOT_ISOLATED = "*"  # those tenants, beside others; needs RECOVERY_LEVEL
+# Special entries of `BackupTarget.tenants`. An empty list means that only non-isolated tenants may use the target.
+NOT_ISOLATED = "*"  # all non-isolated tenants, in addition to the listed ones; needs RECOVERY_LEVEL
 NOBODY = "(none)"
 
 
@@ -56,8 +56,8 @@ def find_target(store: Store, name: str, tenant: str = "") -> BackupTarget:
     """Finds a target by name. Raises Refused, with the same message if it is missing or `tenant` may not use it."""
     target = unfiltered(store).table(BackupTarget).unique("name", name)
     if target is None or (tenant and not may_use(store, target, tenant)):
-        whose = f" for tenant {tenant}" if tenant else ""
-        message = f"there is no backup target {name!r}{whose}; an admin creates one with `fairway backup target create`"
+        scope = f" for tenant {tenant}" if tenant else ""
+        message = f"there is no backup target {name!r}{scope}; an admin creates one with `fairway backup target create`"
         if tenant:
             message += f". If it exists, {grant_hint(tenant, 'backup-target', name)}"
         raise Refused(message, Kind.NOT_FOUND)
@@ -115,9 +115,9 @@ def _restore_advice(name: str) -> str:
 
 def needs_attention(status: BackupStatus) -> bool:
     """Returns whether the status shows a problem, or will as time passes."""
-    waits = status.awaited or status.loading
-    doubtful = status.HasField("ahead") or status.HasField("before_shrinking") or status.drill.result.error
-    return bool(status.failure or status.owed_since_unix_ms or waits or doubtful)
+    awaits_restore = status.awaited or status.loading
+    has_warning = status.HasField("ahead") or status.HasField("before_shrinking") or status.drill.result.error
+    return bool(status.failure or status.owed_since_unix_ms or awaits_restore or has_warning)
 
 
 def format_shrinking(volume: Volume, backup: BackupSnapshot) -> tuple[str, str]:
@@ -136,18 +136,18 @@ def format_ahead(subject: Subject) -> tuple[str, str]:
     """Returns the message and the advice for a backup that is newer than the cluster remembers."""
     ahead = status_of(subject).ahead
     if isinstance(subject, Volume):
-        what = "the volume"
-        back_up = f"volume backup {full_name(subject)}"
-        back_up += f" --to {ahead.target}" * (not subject.backup.target)
+        label = "the volume"
+        backup = f"volume backup {full_name(subject)}"
+        backup += f" --to {ahead.target}" * (not subject.backup.target)
         restore = f"`fairway volume restore {full_name(subject)} --from {ahead.target} --backup {ahead.id} --replace`"
     else:
-        what = "its state"
-        back_up = f"cluster backup --to {ahead.target}"
+        label = "its state"
+        backup = f"cluster backup --to {ahead.target}"
         restore = "`fairway cluster restore` on a new server"
     return (
-        f"the cluster has gone back in time: backup {ahead.id} of {what}, made on {utc_text(ahead.unix_ms)}, is newer "
+        f"the cluster has gone back in time: backup {ahead.id} of {label}, made on {utc_text(ahead.unix_ms)}, is newer "
         "than it remembers",
-        f"to get the newer data, run {restore}; to keep the present ones, run `fairway {back_up} --accept-older`",
+        f"to get the newer data, run {restore}; to keep the present ones, run `fairway {backup} --accept-older`",
     )
 
 
@@ -162,8 +162,10 @@ def volume_problems(volume: Volume, now_unix_ms: int) -> Iterator[VolumeProblem]
     status = volume.backup_status
     name = full_name(volume)
     if (status.awaited or status.loading) and not status.HasField("run"):
-        failed = status.last.HasField("restore") and status.last.result.error
-        message = f"its restore failed: {failed}" if failed else "its data are lost, and it waits for a restore"
+        restore_error = status.last.HasField("restore") and status.last.result.error
+        message = (
+            f"its restore failed: {restore_error}" if restore_error else "its data are lost, and it waits for a restore"
+        )
         level = VolumeProblem.LEVEL_ERROR
         yield VolumeProblem(kind="awaits-restore", level=level, message=message, advice=_restore_advice(name))
     elif volume.HasField("backup"):
@@ -182,8 +184,8 @@ def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumePr
     yield from _age_problems(target)
     name = target.meta.name
     if target.HasField("policy"):
-        what = f"the backup of the cluster's state to {name}"
-        yield from _problems(target.status, what, f"cluster backup --to {name}", now_unix_ms)
+        description = f"the backup of the cluster's state to {name}"
+        yield from _problems(target.status, description, f"cluster backup --to {name}", now_unix_ms)
     if failures := target.verification.failures:
         message = f"the verification of {name} failed: {failures[0]}"
         yield VolumeProblem(
@@ -194,17 +196,17 @@ def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumePr
         yield VolumeProblem(kind=BACKUP_FAILED, message=message, advice=f"see `fairway backup verify --from {name}`")
 
 
-def _problems(status: BackupStatus, what: str, command: str, now_unix_ms: int) -> Iterator[VolumeProblem]:
+def _problems(status: BackupStatus, description: str, command: str, now_unix_ms: int) -> Iterator[VolumeProblem]:
     level = VolumeProblem.LEVEL_WARNING
     advice = f"earlier backups are kept. To try again now: `fairway {command}`"
     if status.failure and len(status.known) > 1:
         advice += ". If the target is full, `fairway backup rm` makes room"
     grace_ms = OVERDUE_RUNNING_MS if status.HasField("run") else OVERDUE_MS
     if status.failure:
-        message = f"{what} failed: {status.failure}"
+        message = f"{description} failed: {status.failure}"
         yield VolumeProblem(kind=BACKUP_FAILED, level=level, message=message, advice=advice, failure=True)
     elif 0 < status.owed_since_unix_ms < now_unix_ms - grace_ms:
-        yield VolumeProblem(kind=BACKUP_OVERDUE, level=level, message=f"{what} is overdue", advice=advice)
+        yield VolumeProblem(kind=BACKUP_OVERDUE, level=level, message=f"{description} is overdue", advice=advice)
 
 
 def explain_backups(volume: Volume, now_unix_ms: int) -> Iterator[str]:

@@ -82,19 +82,19 @@ def refusal(
         return ""
     if not has_budget(service.spec):
         cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
-        careful = any(cordon.temporary and not cordon.allow_downtime for cordon in cordons)
-        careful |= has_primary_probe(spec_of(task)) and not any(cordon.allow_downtime for cordon in cordons)
-        return missing_member(service, tasks, task.node_id, own_slot=task.slot) if careful else ""
+        must_keep_members = any(cordon.temporary and not cordon.allow_downtime for cordon in cordons)
+        must_keep_members |= has_primary_probe(spec_of(task)) and not any(cordon.allow_downtime for cordon in cordons)
+        return missing_member(service, tasks, task.node_id, own_slot=task.slot) if must_keep_members else ""
     if any(other.slot == task.slot and other.meta.id != task.meta.id and _available(service, other) for other in tasks):
         return ""
     if task.slot not in _slots(service, tasks, nodes):
         return ""
-    standing = budget_status(service, tasks, nodes)
-    if standing.room > 0:
+    status = budget_status(service, tasks, nodes)
+    if status.room > 0:
         return ""
     return (
         f"the disruption budget of {service.app}/{service.meta.name} is {budget_text(service.spec.disruption_budget)}, "
-        f"{standing.available} of {standing.wanted} tasks are ready, and {standing.required} must stay so"
+        f"{status.available} of {status.wanted} tasks are ready, and {status.required} must stay so"
     )
 
 
@@ -105,18 +105,20 @@ def missing_member(
     leaving: Collection[str] = (),
     own_slot: int = 0,
 ) -> str:
-    """Returns why maintenance may not stop a stateful service's members on that host; empty if it may. `leaving` has
-    the ids of hosts whose members are about to stop, as is one that hands its role over. `own_slot` need not be
-    ready."""
-    there = {
+    """Returns why maintenance may not stop a stateful service's members on that host; empty if it may.
+
+    Members that are about to stop count as missing: those on the hosts in `leaving`, and one that is handing over its
+    primary role. The member in `own_slot` need not be ready.
+    """
+    ready_slots = {
         task.slot
         for task in tasks
         if (serving(task) and task.node_id not in leaving and not task.hand_over_unix_ms)
         or (wanted(task) and done_well(task))
     } | {own_slot}
-    homes = {task.slot: task.node_id for task in sorted(filter(assigned, tasks), key=age_key)}
+    node_ids_by_slot = {task.slot: task.node_id for task in sorted(filter(assigned, tasks), key=age_key)}
     for slot in range(1, service.spec.replicas + 1):
-        if slot not in there and homes.get(slot) != node_id:
+        if slot not in ready_slots and node_ids_by_slot.get(slot) != node_id:
             return f"{service.app}/{service.meta.name}.{slot} is not ready, and no further member is stopped meanwhile"
     return ""
 
@@ -133,7 +135,7 @@ def update_wait(draft: Draft, service: objects.Service, old: objects.Task) -> st
     """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
     if not has_primary_probe(spec_of(old)):
         return ""
-    if not service.image_digest and not ended(old):  # else all would stop at once when it is known
+    if not service.image_digest and not ended(old):  # otherwise all members would stop at once when it is resolved
         return f"waits for the image {service.spec.container.image}"
     missing = missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
     return missing or hand_over_first(draft, old)
@@ -169,13 +171,13 @@ def drain_waits(
     """Yields the tasks that the service's budget or primary keeps on draining hosts, each with a message."""
     if not may_hold_up_drains(service.spec):
         return
-    waiting = {task.slot for task in tasks if alive(task) and not assigned(task)}
+    pending_slots = {task.slot for task in tasks if alive(task) and not assigned(task)}
     for task in tasks:
         node = nodes.get(task.node_id)
         if node is None or node.availability != objects.AVAILABILITY_DRAINING:
             continue
-        taken_first = task.slot in waiting or stops_first(spec_of(task)) or is_global(spec_of(task))
-        if taken_first and (why := drain_refusal(service, tasks, nodes, task)):
+        stops_before_replacement = task.slot in pending_slots or stops_first(spec_of(task)) or is_global(spec_of(task))
+        if stops_before_replacement and (why := drain_refusal(service, tasks, nodes, task)):
             yield task, f"{task.meta.name} stays on {node.meta.name} for now: {why}"
 
 
@@ -205,15 +207,15 @@ def _slots(
     slots = slots_of(service, nodes, tasks)
     if not is_global(service.spec):
         return slots
-    needed = constraints.parse_all(service.spec.constraints)
-    missing = {
+    service_constraints = constraints.parse_all(service.spec.constraints)
+    missing_slots = {
         node.network.ordinal
         for node in nodes.values()
         if (node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING)
-        and constraints.unfit_reason(needed, service.meta.tenant, node) is None
+        and constraints.unfit_reason(service_constraints, service.meta.tenant, node) is None
     }
-    return missing.union(slots)
+    return missing_slots.union(slots)
 
 
-def _share(millionths: int, of: int) -> int:
-    return -(-millionths * of // MILLION)
+def _share(millionths: int, total: int) -> int:
+    return -(-millionths * total // MILLION)

@@ -15,7 +15,7 @@ class Cause:
     tenant: str
     app: str
     actor: str = "leader"
-    author: Author | None = None  # None: the cluster acts in its own right
+    author: Author | None = None  # None if the cluster acts on nobody's behalf
     details: Mapping[str, str] = field(default_factory=dict)
 
 

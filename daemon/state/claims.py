@@ -1,4 +1,4 @@
-"""Manages a volume's claim as it passes from host to host. Pure; functions change volumes in place.
+"""Manages a volume's claim, a host's right to use it, as it passes between hosts. Pure; edits volumes in place.
 
     granted -> active -> releasing -> released -> granted to the target of the move
     any but released -> expired -> granted to a host with a copy, or to the same host again
@@ -15,9 +15,10 @@ from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
 from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, describe_missing, fails_over, full_name
 
-GROW = "grow "  # the key of a result in a VolumeReport
-DELETE = "delete "  # likewise
-MEASURE = "measure "  # likewise
+# The keys of operation results in a VolumeReport.
+GROW = "grow "
+DELETE = "delete "
+MEASURE = "measure "
 CSI_NODES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 400
 
@@ -66,7 +67,8 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
     claim = volume.claim
     running_ms = claim.lease_ms if is_leased(volume) and volume.node_id == node.meta.id else 0
     claim.number += 1
-    claim.state, claim.lease_ms = Claim.STATE_GRANTED, max(lease_ms_of(volume.storage), running_ms)
+    claim.state = Claim.STATE_GRANTED
+    claim.lease_ms = max(lease_ms_of(volume.storage), running_ms)
     claim.heard_unix_ms = 0
     claim.revoked = False
     for plugin in node.description.storage.plugins:
@@ -123,7 +125,8 @@ def unbind(volume: Volume, new_id: Callable[[], str]) -> None:
 
 
 def note_failure(volume: Volume, message: str, now_unix_ms: int) -> None:
-    volume.failure.unix_ms, volume.failure.message = now_unix_ms, message[:MESSAGE_CHARACTERS_MAX]
+    volume.failure.unix_ms = now_unix_ms
+    volume.failure.message = message[:MESSAGE_CHARACTERS_MAX]
 
 
 def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
@@ -136,8 +139,8 @@ def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
     state = volume.claim.state
     if volume.removing:
         return f"waits until {name} is removed"
-    if restoring := waits_for_restore(volume):
-        return restoring
+    if restore_reason := waits_for_restore(volume):
+        return restore_reason
     if volume.HasField("search"):
         return describe_missing(volume)
     if not volume.node_id:
@@ -145,8 +148,8 @@ def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
     if volume.HasField("conversion"):
         return f"waits until {name} is converted"
     if state == Claim.STATE_EXPIRED:
-        more = f"`fairway volume why {full_name(volume)}` says why"
-        return f"no host can take over {name} from {name_of(volume.node_id)}: {more}"
+        hint = f"`fairway volume why {full_name(volume)}` says why"
+        return f"no host can take over {name} from {name_of(volume.node_id)}: {hint}"
     if is_leased(volume) and (volume.claim.revoked or nodes.get(volume.node_id, Node()).state != NODE_STATE_READY):
         return f"waits until the lease of {name_of(volume.node_id)} on {name} has run out"
     if state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
@@ -158,5 +161,5 @@ def format_failover(failover: Failover) -> str:
     loss = f"the last {failover.loss_ms / 1000:.1f} s of changes are lost" if failover.loss_ms else "nothing is lost"
     if failover.unseen_ms:
         loss += f", and up to {failover.unseen_ms / 1000:g} s more if that host kept running"
-    kept = f"; the old data are kept as {failover.kept_as}" if failover.kept_as else ""
-    return f"from {failover.from_node} to {failover.to_node}; {loss}{kept}"
+    old_data_text = f"; the old data are kept as {failover.kept_as}" if failover.kept_as else ""
+    return f"from {failover.from_node} to {failover.to_node}; {loss}{old_data_text}"

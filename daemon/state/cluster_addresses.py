@@ -17,8 +17,8 @@ from raft.store import Store
 
 def allowed_hosts(address: ClusterAddress) -> Callable[[objects.Node], bool]:
     """Returns a predicate for the hosts that meet the address's constraints."""
-    needed = constraints.parse_all(address.constraints)
-    return lambda node: all(constraint.allows(node) for constraint in needed)
+    host_constraints = constraints.parse_all(address.constraints)
+    return lambda node: all(constraint.allows(node) for constraint in host_constraints)
 
 
 def proxy_fails(node: objects.Node) -> bool:
@@ -31,13 +31,13 @@ def is_private(ip: str) -> bool:
 
 def usable_addresses(texts: Iterable[str]) -> list[str]:
     """Returns the addresses that can be in an A or AAAA record, in canonical form."""
-    found = []
+    addresses = []
     for text in texts:
         with contextlib.suppress(ValueError):
             ip = ip_address(text)
             if not (ip.is_loopback or ip.is_multicast or ip.is_unspecified or ip.is_link_local or "%" in text):
-                found.append(str(ip))
-    return found
+                addresses.append(str(ip))
+    return addresses
 
 
 def holder_of(store: Store, ip: str) -> objects.Node | None:

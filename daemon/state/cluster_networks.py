@@ -1,4 +1,4 @@
-"""Lists the addresses that the leader, which reaches more than a tenant may, must not contact for one. Pure."""
+"""Lists the cluster's internal addresses, which the leader must not contact on a tenant's behalf. Pure."""
 
 from __future__ import annotations
 

@@ -46,9 +46,9 @@ def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.N
     if owner is None or owner.removing:
         return f"there is no service {name}, whose {shared} it shares"
     tasks = draft.tasks_of(owner.meta.id, (task.slot,))
-    found = newest_running(other for other in tasks if other.node_id in nodes)
-    if found is not None:
-        return found
+    owner_task = newest_running(other for other in tasks if other.node_id in nodes)
+    if owner_task is not None:
+        return owner_task
     if task.slot not in slots_of(owner, hosts_of_slots(draft.store, (task.slot,), nodes), tasks):
         return f"there is no {name}.{task.slot}, whose {shared} it shares"
     return f"{name}.{task.slot}, whose {shared} it shares, does not run yet"

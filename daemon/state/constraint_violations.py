@@ -13,7 +13,7 @@ from proto import objects_pb2 as objects
 
 def reasons_to_move(tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> dict[str, str]:
     """Returns, by task id, why each task should move. A task stays if no active host would fit it."""
-    return {task.meta.id: why for task, why in misplaced_tasks(tasks, nodes) if _fits_another(task, nodes)}
+    return {task.meta.id: reason for task, reason in misplaced_tasks(tasks, nodes) if _fits_another(task, nodes)}
 
 
 def misplaced_tasks(
@@ -21,29 +21,29 @@ def misplaced_tasks(
 ) -> Iterable[tuple[objects.Task, str]]:
     """Yields each task on a host where it may not be, with the reason. Skips global services, whose slot is removed
     at once, and jobs, which run to completion."""
-    known: dict[tuple[str, ...], str | None] = {}
-    constrained: dict[str, bool] = {}  # by revision id, so that most tasks are passed over without reading a spec
+    cached_reasons: dict[tuple[str, ...], str | None] = {}
+    has_constraints: dict[str, bool] = {}  # by revision id, so that most tasks are passed over without reading a spec
     for task in tasks:
         node = nodes.get(task.node_id)
         revision_id = task.revision_id
-        if not revision_id or revision_id not in constrained:
-            constrained[revision_id] = bool(spec_of(task).constraints)
-        if node is None or not (constrained[revision_id] or task.zone or node.closed_to or node.reserved_for):
+        if not revision_id or revision_id not in has_constraints:
+            has_constraints[revision_id] = bool(spec_of(task).constraints)
+        if node is None or not (has_constraints[revision_id] or task.zone or node.closed_to or node.reserved_for):
             continue
         if not assigned(task) or not alive(task) or is_global(spec_of(task)) or is_job(spec_of(task)):
             continue
         key = (task.node_id, task.meta.tenant, task.zone, *spec_of(task).constraints)
-        if key not in known:
-            known[key] = constraints.unfit_reason(constraints.of_task(task), task.meta.tenant, node)
-        if why := known[key]:
-            yield task, f"{node.meta.name} {why}"
+        if key not in cached_reasons:
+            cached_reasons[key] = constraints.unfit_reason(constraints.of_task(task), task.meta.tenant, node)
+        if reason := cached_reasons[key]:
+            yield task, f"{node.meta.name} {reason}"
 
 
 def _fits_another(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
-    needed = constraints.of_task(task)
+    task_constraints = constraints.of_task(task)
     return any(
         node.state == objects.NODE_STATE_READY
         and node.availability == objects.AVAILABILITY_ACTIVE
-        and constraints.unfit_reason(needed, task.meta.tenant, node) is None
+        and constraints.unfit_reason(task_constraints, task.meta.tenant, node) is None
         for node in nodes.values()
     )

@@ -34,6 +34,6 @@ def of_task(task: objects.Task) -> list[Constraint]:
     return [*zone, *parse_all(spec_of(task).constraints)]
 
 
-def unfit_reason(needed: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
+def unfit_reason(requirements: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
     """Returns why the host does not fit, by tenants' host pools or by `first_refusal`; None if it fits."""
-    return f"is {why}" if (why := host_refusal(node, tenant)) else first_refusal(needed, node)
+    return f"is {reason}" if (reason := host_refusal(node, tenant)) else first_refusal(requirements, node)

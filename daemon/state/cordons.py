@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from proto import objects_pb2 as objects
 
-OPERATORS = ""  # the holder of what `fairway host cordon` and `drain` set
+OPERATORS = ""  # the holder of the cordons that `fairway host cordon` and `drain` set
 
 
 def cordons_of(node: objects.Node) -> list[objects.Cordon]:
@@ -21,12 +21,12 @@ def cordons_of(node: objects.Node) -> list[objects.Cordon]:
 
 def set_cordon(node: objects.Node, cordon: objects.Cordon) -> None:
     """Adds the cordon to `node` in place, replacing any of the same holder."""
-    _keep(node, [*(existing for existing in cordons_of(node) if existing.holder != cordon.holder), cordon])
+    _replace_cordons(node, [*(existing for existing in cordons_of(node) if existing.holder != cordon.holder), cordon])
 
 
 def remove_cordon(node: objects.Node, holder: str) -> None:
     """Removes the holder's cordon from `node` in place."""
-    _keep(node, [cordon for cordon in cordons_of(node) if cordon.holder != holder])
+    _replace_cordons(node, [cordon for cordon in cordons_of(node) if cordon.holder != holder])
 
 
 def is_temporarily_cordoned(node: objects.Node) -> bool:
@@ -34,10 +34,10 @@ def is_temporarily_cordoned(node: objects.Node) -> bool:
     return any(cordon.temporary for cordon in cordons_of(node))
 
 
-def _keep(node: objects.Node, cordons: list[objects.Cordon]) -> None:
-    kept = objects.Node(cordons=cordons)
+def _replace_cordons(node: objects.Node, cordons: list[objects.Cordon]) -> None:
+    snapshot = objects.Node(cordons=cordons)
     del node.cordons[:]
-    node.cordons.extend(kept.cordons)
+    node.cordons.extend(snapshot.cordons)
     node.availability = _strictest(node.cordons)
 
 

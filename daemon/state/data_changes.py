@@ -45,7 +45,7 @@ _NOTHING = _Data((), "no volume")
 
 
 def data_warnings(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> list[str]:
-    """Returns the warnings for a deploy of these services. `whole_app`: it removes all others."""
+    """Returns the warnings for a deploy of these services. With `whole_app`, the deploy removes all other services."""
     return [*_Change(store, tenant, app, specs, whole_app=whole_app).warnings()]
 
 
@@ -86,20 +86,20 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
     ):
         volumes = [volume for volume in table.by("app", (tenant, other)) if not in_trash(volume)]
         names = {_stem(volume.meta.name) or volume.meta.name for volume in volumes}
-        running = store.table(App).unique("name", (tenant, other))
-        if running is not None:
-            same = origin is not None and not {*origin.folders}.isdisjoint(running.origin.folders)
+        other_app = store.table(App).unique("name", (tenant, other))
+        if other_app is not None:
+            is_same_app = origin is not None and not {*origin.folders}.isdisjoint(other_app.origin.folders)
             services = {service.meta.name for service in store.table(Service).by("app", (tenant, other))}
-            same = same or (services == app.services.keys() and keys <= names)
-            same = same and not running.lifetime_ms
+            is_same_app = is_same_app or (services == app.services.keys() and keys <= names)
+            is_same_app = is_same_app and not other_app.lifetime_ms
         else:  # nothing says where it came from
-            same = keys <= names or names <= keys
-        if same and (filled := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
+            is_same_app = keys <= names or names <= keys
+        if is_same_app and (names_with_data := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
             new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
             yield (
                 f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
-                f"{_format_volume(filled)}. To bring them and its generated secrets along: "
-                f"{f'`fairway rm {other}`, then ' if running else ''}"
+                f"{_format_volume(names_with_data)}. To bring them and its generated secrets along: "
+                f"{f'`fairway rm {other}`, then ' if other_app else ''}"
                 f"`fairway volume rename --app {other} {app.name} --replace`"
             )
 
@@ -109,12 +109,12 @@ def left_in_default(store: Store, tenant: str, app: control.AppSpec) -> Iterator
     table = unfiltered(store).table(Volume)
     if tenant == DEFAULT_TENANT or not app.volumes or table.by("app", (tenant, app.name)):
         return
-    if filled := sorted(
+    if names_with_data := sorted(
         full_name(volume) for volume in table.by("app", (DEFAULT_TENANT, app.name)) if _has_data(volume)
     ):
         yield (
             f"app {app.name} starts with empty volumes in tenant {tenant}, and tenant default has data in "
-            f"{_format_volume(filled)}; to move them, use `fairway volume export` and `fairway volume import`"
+            f"{_format_volume(names_with_data)}; to move them, use `fairway volume export` and `fairway volume import`"
         )
 
 
@@ -130,25 +130,31 @@ class _Change:
         }
         self._removed = sorted(self._before.keys() - specs.keys()) if whole_app else []
         self._whole_app = whole_app
-        self._named: set[str] = set()  # volumes that a warning has named
+        self._reported_volumes: set[str] = set()  # volumes that a warning has named
 
     def warnings(self) -> Iterator[str]:
         added: list[tuple[str, str, _Data]] = []
         for name, old, new in self._changed_mounts():
-            yield from (loss.message for loss in self._lost_by(name, old, new))
-            known = {old_data.key for old_data in old.values()}
-            fresh = {target: data for target, data in new.items() if target not in old and data.key not in known}
-            added += [(name, target, data) for target, data in fresh.items()]
+            yield from (loss.message for loss in self._service_losses(name, old, new))
+            old_keys = {old_data.key for old_data in old.values()}
+            new_mounts = {
+                target: data for target, data in new.items() if target not in old and data.key not in old_keys
+            }
+            added += [(name, target, data) for target, data in new_mounts.items()]
         if self._whole_app and added:
             yield from self._unmounted_data_warnings(added)
-        yield from self._beside_unused_data()
+        yield from self._unused_data_warnings()
 
     def losses(self) -> Iterator[Loss]:
         for name, old, new in self._changed_mounts():
-            yield from self._lost_by(name, old, new)
+            yield from self._service_losses(name, old, new)
         for name in self._removed:
             for target, data in self._mounts(name, self._before[name].spec).items():
-                if data.filled and data.key not in self._kept and self._named.isdisjoint(data.volumes):
+                if (
+                    data.filled
+                    and data.key not in self._mounted_keys
+                    and self._reported_volumes.isdisjoint(data.volumes)
+                ):
                     message = f"it is removed, and the app no longer mounts {data.description}; the data are kept"
                     yield data_loss(name, target, message)
 
@@ -160,20 +166,22 @@ class _Change:
                 new = self._mounts(name, spec)
                 yield name, self._mounts(name, before.spec) if before is not None else self._removed_mounts(new), new
 
-    def _lost_by(self, name: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
+    def _service_losses(self, name: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
         yield from self._replacement_losses(name, old, new)
         if (former := self._before.get(name) or self._renamed_from(self._specs[name])) is not None:
-            yield from (data_loss(name, "", message) for message in self._fewer_tasks(former, self._specs[name]))
+            yield from (
+                data_loss(name, "", message) for message in self._scale_down_warnings(former, self._specs[name])
+            )
 
-    def _beside_unused_data(self) -> Iterator[str]:
+    def _unused_data_warnings(self) -> Iterator[str]:
         if next(unused_data.all_unused(self._store), None) is None:
             return
         mounts = (data for name, spec in self._specs.items() for data in self._mounts(name, spec).values())
         for volume in sorted({volume for data in mounts for volume in data.volumes}):
             app, _, name = volume.rpartition("/")
-            if found := unused_data.matching_name(self._store, self._tenant, app, name):
-                places = unused_data.places_text(found)
-                advice = unused_data.adoption_advice(volume, found)
+            if matches := unused_data.matching_name(self._store, self._tenant, app, name):
+                places = unused_data.places_text(matches)
+                advice = unused_data.adoption_advice(volume, matches)
                 yield f"volume {volume} does not have the data that lie unused in {places}; {advice}"
 
     def _renamed_from(self, spec: ServiceSpec) -> Service | None:
@@ -184,10 +192,10 @@ class _Change:
     def _removed_mounts(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
         """Returns the mounts of removed services at a new service's targets: it may be one of them, renamed."""
         old = (mount for name in self._removed for mount in self._mounts(name, self._before[name].spec).items())
-        return {target: data for target, data in old if target in new and data.key not in self._kept}
+        return {target: data for target, data in old if target in new and data.key not in self._mounted_keys}
 
     @cached_property
-    def _kept(self) -> set[tuple[object, ...]]:
+    def _mounted_keys(self) -> set[tuple[object, ...]]:
         return {data.key for name, spec in self._specs.items() for data in self._mounts(name, spec).values()}
 
     def _replacement_losses(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
@@ -195,24 +203,28 @@ class _Change:
             after = new.get(target, _NOTHING)
             if not before.filled or before.key == after.key:
                 continue
-            self._named.update(before.volumes)
+            self._reported_volumes.update(before.volumes)
             empty = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
             change = f"{target} changes from {before.description} to {after.description}{empty}"
-            if elsewhere := [other for other, data in new.items() if data.key == before.key]:
-                if not self._hides_part(service, target):  # anonymous_changes.py says where the data are
-                    yield data_loss(service, target, f"{change}; the old data are now at {min(elsewhere)}")
+            if new_targets := [other for other, data in new.items() if data.key == before.key]:
+                if not self._has_anonymous_volume_below(
+                    service, target
+                ):  # anonymous_changes.py says where the data are
+                    yield data_loss(service, target, f"{change}; the old data are now at {min(new_targets)}")
             else:
                 message = f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
                 yield data_loss(service, target, message)
 
-    def _fewer_tasks(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
+    def _scale_down_warnings(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
         if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(is_global, (spec, before.spec)))):
             return
         slots = self._slots(spec)
-        left = {*self._slots(before.spec)} - {*slots}
-        if left and slots and has_own_volumes(spec) and has_own_volumes(before.spec):
+        removed_slots = {*self._slots(before.spec)} - {*slots}
+        if removed_slots and slots and has_own_volumes(spec) and has_own_volumes(before.spec):
             sources = sorted({mount.source for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME})
-            unused = (self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(left))
+            unused = (
+                self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(removed_slots)
+            )
             if names := [full_name(volume) for volume in unused if volume is not None and _has_data(volume)]:
                 yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
@@ -224,14 +236,14 @@ class _Change:
             for spec, mount in mounts
             if mount.kind == Mount.KIND_VOLUME and mount.source not in spec.external_volumes
         }
-        by_id = {volume for spec in self._specs.values() for volume in spec.external_volumes.values()}
+        external_ids = {volume for spec in self._specs.values() for volume in spec.external_volumes.values()}
         unused = sorted(
             full_name(volume)
             for volume in self._store.table(Volume).by("app", (self._tenant, self._app))
-            if _has_data(volume) and not in_trash(volume) and volume.meta.id not in by_id
+            if _has_data(volume) and not in_trash(volume) and volume.meta.id not in external_ids
             if not {(volume.meta.name, False), (_stem(volume.meta.name), True)} & used
         )
-        if unused := [volume_name for volume_name in unused if volume_name not in self._named]:
+        if unused := [volume_name for volume_name in unused if volume_name not in self._reported_volumes]:
             for name, target, data in added:
                 if data.volumes or data.filled or data.anonymous:
                     empty = "" if data.filled else ", which starts empty"
@@ -240,8 +252,10 @@ class _Change:
                     )
 
     def _mounts(self, service: str, spec: ServiceSpec) -> dict[str, _Data]:
-        found = {posixpath.normpath(mount.target): self._data(service, spec, mount) for mount in spec.container.mounts}
-        return dict(sorted(found.items()))
+        data_by_target = {
+            posixpath.normpath(mount.target): self._data(service, spec, mount) for mount in spec.container.mounts
+        }
+        return dict(sorted(data_by_target.items()))
 
     def _data(self, service: str, spec: ServiceSpec, mount: Mount) -> _Data:
         match mount.kind:
@@ -260,14 +274,18 @@ class _Change:
         return _Data((mount.kind,), "a tmpfs" if mount.kind == Mount.KIND_TMPFS else "files of the project")
 
     def _named_data(self, spec: ServiceSpec, mount: Mount) -> _Data:
-        own = has_own_volumes(spec)
-        names = [f"{mount.source}.{slot}" for slot in sorted(self._slots(spec)) or [1]] if own else [mount.source]
+        has_slot_volumes = has_own_volumes(spec)
+        names = (
+            [f"{mount.source}.{slot}" for slot in sorted(self._slots(spec)) or [1]]
+            if has_slot_volumes
+            else [mount.source]
+        )
         stored = {name: self._volume(spec, name) for name in names}
         volumes = tuple(full_name(volume) if volume else f"{self._app}/{name}" for name, volume in stored.items())
         subpath = posixpath.normpath(mount.subpath)
-        description = _format_volume(volumes) + (" (one for each host)" if own and is_global(spec) else "")
+        description = _format_volume(volumes) + (" (one for each host)" if has_slot_volumes and is_global(spec) else "")
         return _Data(
-            (mount.kind, mount.source if own else volumes, own and is_global(spec), subpath),
+            (mount.kind, mount.source if has_slot_volumes else volumes, has_slot_volumes and is_global(spec), subpath),
             f"{subpath} in {description}" if mount.subpath else description,
             any(volume is not None and _has_data(volume) for volume in stored.values()),
             volumes,
@@ -280,7 +298,7 @@ class _Change:
         nodes = {node.meta.id: node for node in self._store.table(Node)} if is_global(spec) else {}
         return [*slots_of(Service(spec=spec), nodes)]
 
-    def _hides_part(self, service: str, target: str) -> bool:
+    def _has_anonymous_volume_below(self, service: str, target: str) -> bool:
         """Returns whether the service has kept data in an anonymous volume below that mount point."""
         before = self._before.get(service)
         volumes = of_service(Draft(self._store, 0, str), before) if before is not None else ()

@@ -32,8 +32,8 @@ def dependency_wait(draft: Draft, service: objects.Service) -> str | None:
     """Returns a message naming what the service's current version waits for, or None."""
     if (task := earlier_migration(draft, service)) is not None:
         return migration_wait(task)
-    if waiting := waits_for(service, partial(sibling, draft, service), draft.tasks_of):
-        return waiting
+    if reason := waits_for(service, partial(sibling, draft, service), draft.tasks_of):
+        return reason
     for other in filter(None, (sibling(draft, service, name) for name in service.transition.predecessors)):
         starts_no_task = other.removing or is_job(other.spec)
         if not (starts_no_task and all(map(ended, draft.tasks_of(other.meta.id)))):
@@ -46,7 +46,7 @@ def all_dependencies(service: objects.Service) -> list[objects.Dependency]:
 
 
 def migrations_of(services: Mapping[str, objects.Service]) -> set[str]:
-    """Returns the names of those of an app's services for whose completion another one waits."""
+    """Returns the names of an app's migrations: the services that another service waits for to complete."""
     dependencies = (dependency for service in services.values() for dependency in service.spec.depends_on)
     return {
         dependency.service for dependency in dependencies if dependency.condition == dependency.CONDITION_COMPLETED
@@ -56,16 +56,16 @@ def migrations_of(services: Mapping[str, objects.Service]) -> set[str]:
 def has_completed(service: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     """Returns whether the service's current version has run to its end."""
     if is_job(service.spec):
-        fresh = (run for run in service.runs if run.generation == service.generation)
-        return any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in fresh)
+        current_runs = (run for run in service.runs if run.generation == service.generation)
+        return any(run.outcome == objects.JobRun.OUTCOME_SUCCEEDED for run in current_runs)
     # A service that runs again and again has completed once one of its past runs has.
-    whole = (task for task in tasks if not task.interrupted)
-    slots = {task.slot for task in whole if succeeded(task) and task.generation == service.generation}
+    uninterrupted_tasks = (task for task in tasks if not task.interrupted)
+    slots = {task.slot for task in uninterrupted_tasks if succeeded(task) and task.generation == service.generation}
     return len(slots) >= max(service.spec.replicas, 1) and not is_cancelled(service)
 
 
 def unfinished_migrations(services: Mapping[str, objects.Service], tasks_of: TasksOf) -> set[str]:
-    """Returns the names of an app's migrations that have yet to work."""
+    """Returns the names of an app's migrations that still have to run."""
 
     def is_due(service: objects.Service) -> bool:
         tasks = tasks_of(service.meta.id)
@@ -86,10 +86,17 @@ def is_awaited(name: str, specs: Iterable[objects.ServiceSpec]) -> bool:
 
 
 def started_generations(service: objects.Service, tasks: Iterable[objects.Task]) -> frozenset[int]:
-    """Returns the generations of which a task has been assigned a host. Replacements of these wait for no
-    dependency; a generation that never began waits like the current one. After a stop, the current one begins anew."""
-    anew = service.generation if service.stopped_generation else 0
-    started = {task.generation for task in tasks if assigned(task) and (wanted(task) or task.generation != anew)}
+    """Returns the generations that have had a task assigned to a host.
+
+    Replacement tasks of these wait for no dependency. A generation that never started waits like the current one. After
+    the service is stopped, the current generation counts as not started.
+    """
+    restarted_generation = service.generation if service.stopped_generation else 0
+    started = {
+        task.generation
+        for task in tasks
+        if assigned(task) and (wanted(task) or task.generation != restarted_generation)
+    }
     if is_job(service.spec) and service.transition.kept_generation:
         started.add(service.transition.kept_generation)
     return frozenset(started)
@@ -104,23 +111,25 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
     """
     if not (dependencies := all_dependencies(service)):
         return None
-    there = [task for task in tasks_of(service.meta.id) if assigned(task)]
-    is_approved = any(task.generation == service.generation for task in there) or (
-        bool(there) and not _is_from_deploy(service)
+    assigned_tasks = [task for task in tasks_of(service.meta.id) if assigned(task)]
+    has_started = any(task.generation == service.generation for task in assigned_tasks) or (
+        bool(assigned_tasks) and not _is_from_deploy(service)
     )
-    if is_approved and (not service.stopped_generation or any(map(wanted, there))):
+    if has_started and (not service.stopped_generation or any(map(wanted, assigned_tasks))):
         return None
-    if service.transition.retiring and not is_approved:
+    if service.transition.retiring and not has_started:
         return None if is_job(service.spec) else "is not started, since the app no longer has this service"
-    for dependency in _through_migrations(service, find) if is_approved else dependencies:
+    for dependency in _through_migrations(service, find) if has_started else dependencies:
         other = find(dependency.service)
         if other is None or other.removing or other.skipped:
             continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
         is_left_out = _is_switched_off if dependency.condition == dependency.CONDITION_COMPLETED else _is_inactive
-        if (there and is_left_out(other, tasks)) or (_is_rollback(service) and _is_outdated(dependency, other, tasks)):
+        if (assigned_tasks and is_left_out(other, tasks)) or (
+            _is_rollback(service) and _is_outdated(dependency, other, tasks)
+        ):
             continue
-        if is_approved and _is_up(tasks):
+        if has_started and _is_up(tasks):
             continue
         if reason := _reason(service, dependency, other, tasks):
             return reason
@@ -128,22 +137,25 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
 
 
 def _through_migrations(service: objects.Service, find: FindService) -> list[objects.Dependency]:
-    """Returns the dependencies for a start after a stop. A migration does not run again, so its own take its place."""
-    found = []
-    waiting = [*service.spec.depends_on]
+    """Returns the dependencies for a start after a stop.
+
+    A migration does not run again, so it is replaced by its own dependencies.
+    """
+    dependencies = []
+    queue = [*service.spec.depends_on]
     seen = {service.meta.name}
-    while waiting:
-        dependency = waiting.pop(0)
+    while queue:
+        dependency = queue.pop(0)
         if dependency.condition != objects.Dependency.CONDITION_COMPLETED:
-            found.append(dependency)
+            dependencies.append(dependency)
         elif dependency.service not in seen:
             seen.add(dependency.service)
-            waiting += (find(dependency.service) or objects.Service()).spec.depends_on
-    return found
+            queue += (find(dependency.service) or objects.Service()).spec.depends_on
+    return dependencies
 
 
 def _is_up(tasks: Sequence[objects.Task]) -> bool:
-    """Returns whether a version that has run before may start again. Any version of the dependency will do for it."""
+    """Returns whether a dependency has a ready or completed task of any version, which is enough for a restart."""
     is_ready = (serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
     return any(is_ready) or any(wanted(task) and done_well(task) for task in tasks)
 
@@ -161,8 +173,10 @@ def _is_rollback(service: objects.Service) -> bool:
 
 
 def _is_outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
-    """Returns whether the condition was written for another kind of service: a server never completes, and what has
-    completed never becomes healthy."""
+    """Returns whether the condition can never be met because the dependency has become another kind of service.
+
+    A server never completes, and a task that has completed never becomes healthy.
+    """
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
         return not is_job(other.spec) and other.spec.restart.condition == objects.RestartPolicy.CONDITION_ANY
     return any(succeeded(task) and task.generation == other.generation for task in tasks)
@@ -179,7 +193,7 @@ def _is_inactive(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
 
 
 def _is_switched_off(migration: objects.Service, tasks: Sequence[objects.Task]) -> bool:
-    """Returns whether a migration is meant to have no task. One that was only stopped or cut off is still due."""
+    """Returns whether a migration is meant to have no task. A stopped or disconnected one still has to run."""
     is_halted = migration.stopped or is_cancelled(migration) or any(map(kept, tasks))
     return not is_halted and _is_inactive(migration, tasks)
 
@@ -188,23 +202,23 @@ def _reason(
     service: objects.Service, dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]
 ) -> str:
     """Returns why the service waits for this dependency; empty if the condition is met."""
-    current = [task for task in tasks if wanted(task) and task.generation == other.generation]
-    failed = ""
+    current_tasks = [task for task in tasks if wanted(task) and task.generation == other.generation]
+    failure_text = ""
     if dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-        done = has_completed(other, tasks)
+        is_met = has_completed(other, tasks)
         state = "completed"
-        fresh = [run for run in other.runs if run.generation == other.generation]
-        if fresh and fresh[-1].outcome == objects.JobRun.OUTCOME_FAILED:
-            failed = f", which has failed: {fresh[-1].message}"
+        current_runs = [run for run in other.runs if run.generation == other.generation]
+        if current_runs and current_runs[-1].outcome == objects.JobRun.OUTCOME_FAILED:
+            failure_text = f", which has failed: {current_runs[-1].message}"
         elif is_cancelled(other):
-            failed = ", which was cancelled"
+            failure_text = ", which was cancelled"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
-        # An update takes the primary last, so that may still be of the version before.
+        # An update takes the primary last, so the primary may still run the previous version.
         has_primary = any(serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
-        done = has_primary and any(map(serving, current))
+        is_met = has_primary and any(map(serving, current_tasks))
         state = "healthy" + ", with a primary" * has_primary_probe(other.spec)
     else:
-        done = any(task.status.state in STARTED_STATES for task in current)
+        is_met = any(task.status.state in STARTED_STATES for task in current_tasks)
         state = "started"
     if (
         other.rollout.back_to
@@ -212,10 +226,10 @@ def _reason(
         and other.rollout.generation == other.generation
         and other.deployed >= service.deployed > 0
     ):
-        done = False
-        failed = ", whose new version was rolled back"
-    if done:
+        is_met = False
+        failure_text = ", whose new version was rolled back"
+    if is_met:
         return ""
-    zero = " (it has 0 replicas)" if other.spec.replicas == 0 and not is_global(other.spec) else ""
-    zero = " (it is stopped)" if other.stopped else zero
-    return f"waits until service {dependency.service} is {state}{zero}{failed}"
+    idle_text = " (it has 0 replicas)" if other.spec.replicas == 0 and not is_global(other.spec) else ""
+    idle_text = " (it is stopped)" if other.stopped else idle_text
+    return f"waits until service {dependency.service} is {state}{idle_text}{failure_text}"

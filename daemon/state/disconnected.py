@@ -1,4 +1,7 @@
-"""Finds the slots and hosts that are disconnected: with kept tasks (`on_disconnect: keep`), or many at once. Pure."""
+"""Finds disconnected slots and hosts, and detects hosts that return from a mass outage. Pure.
+
+A kept task is one whose host is down and that is assumed to keep running there (`on_disconnect: keep`).
+"""
 
 from __future__ import annotations
 
@@ -22,22 +25,24 @@ def kept_slots(tasks: Iterable[objects.Task]) -> set[int]:
 def disconnected_hosts(store: Store) -> set[str]:
     """Returns the ids of the hosts that are down with kept tasks, and of other down hosts in their zones."""
     nodes = store.table(objects.Node)
-    keeping = {task.node_id for task in store.table(objects.Task).where(kept)}
-    zones = {node.meta.labels.get(ZONE_LABEL) for node in filter(None, map(nodes.get, keeping))} - {None}
-    down = nodes.where(_is_down) if keeping else ()
-    return {node.meta.id for node in down if node.meta.id in keeping or node.meta.labels.get(ZONE_LABEL) in zones}
+    host_ids = {task.node_id for task in store.table(objects.Task).where(kept)}
+    zones = {node.meta.labels.get(ZONE_LABEL) for node in filter(None, map(nodes.get, host_ids))} - {None}
+    down_nodes = nodes.where(_is_down) if host_ids else ()
+    return {
+        node.meta.id for node in down_nodes if node.meta.id in host_ids or node.meta.labels.get(ZONE_LABEL) in zones
+    }
 
 
 def mass_return_unix_ms(store: Store) -> int:
     """Returns when a host last came up, if over a third of the hosts were down together and some still are. Otherwise
     returns 0."""
     nodes = store.table(objects.Node)
-    if not (down := nodes.where(_is_down)):
+    if not (down_nodes := nodes.where(_is_down)):
         return 0
-    lost_unix_ms = max(node.state_since_unix_ms for node in down)
-    ready = (node for node in nodes if node.state == objects.NODE_STATE_READY)
-    returns_unix_ms = [node.state_since_unix_ms for node in ready if node.state_since_unix_ms > lost_unix_ms]
-    count = len(down) + len(returns_unix_ms)
+    lost_unix_ms = max(node.state_since_unix_ms for node in down_nodes)
+    ready_nodes = (node for node in nodes if node.state == objects.NODE_STATE_READY)
+    returns_unix_ms = [node.state_since_unix_ms for node in ready_nodes if node.state_since_unix_ms > lost_unix_ms]
+    count = len(down_nodes) + len(returns_unix_ms)
     return max(returns_unix_ms, default=0) if count >= MANY_HOSTS_MIN and 3 * count > len(nodes) else 0
 
 

@@ -13,7 +13,7 @@ from proto.rules.primary import has_primary_probe
 from spec.formatting import bytes_text, plural
 from spec.volumes.backup_recipes import has_dump, is_database
 
-NAME_CHARACTERS_MAX = 80  # of a mount point in a message
+NAME_CHARACTERS_MAX = 80  # the longest mount point that a message shows in full
 _PLACES = {
     DiskStop.PLACE_LAYER: "its container's writable layer",
     DiskStop.PLACE_ANONYMOUS_VOLUME: "its anonymous volume at {name}",
@@ -56,10 +56,10 @@ def leaves_data(task: objects.Task) -> bool:
 
 def stop_reason(stop: DiskStop) -> str:
     """Returns why a task was stopped, as a phrase to follow its name."""
-    where = _PLACES.get(stop.place, "its files").format(name=stop.name[:NAME_CHARACTERS_MAX])
+    location = _PLACES.get(stop.place, "its files").format(name=stop.name[:NAME_CHARACTERS_MAX])
     if stop.reason == DiskStop.REASON_INODES:
-        return f"was using up the inodes of {stop.node} and was stopped: {plural(stop.files, 'file')} in {where}"
-    amount = f"{bytes_text(stop.bytes)} in {where}"
+        return f"was using up the inodes of {stop.node} and was stopped: {plural(stop.files, 'file')} in {location}"
+    amount = f"{bytes_text(stop.bytes)} in {location}"
     if stop.reason == DiskStop.REASON_QUOTA:
         return f"kept writing beyond its tenant's disk quota and was stopped: {amount} on {stop.node}"
     return f"was filling the disk of {stop.node} and was stopped: {amount}"
@@ -69,7 +69,7 @@ def stop_advice(task: objects.Task, stop: DiskStop) -> str:
     """Returns what an operator should do to get the task running again."""
     spec = spec_of(task)
     name = f"{task.app}/{task.service}"
-    again = "run it again" if spec.job.once else f"`fairway {'trigger' if is_job(spec) else 'restart'} {name}`"
+    restart_advice = "run it again" if spec.job.once else f"`fairway {'trigger' if is_job(spec) else 'restart'} {name}`"
     steps = []
     if stop.place == DiskStop.PLACE_VOLUME and _is_database(spec):
         steps.append("make room without deleting the database's files")
@@ -82,7 +82,7 @@ def stop_advice(task: objects.Task, stop: DiskStop) -> str:
         steps.append("fix what it writes")
     if stop.reason == DiskStop.REASON_QUOTA:
         steps.append(f"have an admin raise the quota (`fairway quota show {task.meta.tenant}`)")
-    advice = f"{' or '.join(steps)}, then {again}"
+    advice = f"{' or '.join(steps)}, then {restart_advice}"
     if stop.place == DiskStop.PLACE_ANONYMOUS_VOLUME and not is_job(spec):
         advice += f"; the data are kept for its next task, unless you run `fairway rm {name}` and deploy again"
     return advice

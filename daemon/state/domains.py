@@ -25,13 +25,13 @@ class Domains:
     def __init__(self, store: Store, tenant: str, app: str) -> None:
         self._app = app
         self._tenant = isolated_tenant(store, tenant)
-        self._reserved = app_domains(self._tenant) if self._tenant is not None else {}
-        self._foreign = [domain for other in other_isolated_tenants(store, tenant) for domain in other.domains]
+        self._reserved_domains = app_domains(self._tenant) if self._tenant is not None else {}
+        self._foreign_domains = [domain for other in other_isolated_tenants(store, tenant) for domain in other.domains]
         services = _routed_services(store, tenant)
-        named = caller_view(store).table(objects.Service)
-        self._own = _by_host(service for service in services if service.app == app)
-        self._protected = _by_host(
-            service for service in services if service.app != app and service.meta.id not in named
+        caller_services = caller_view(store).table(objects.Service)
+        self._app_routes = _by_host(service for service in services if service.app == app)
+        self._protected_routes = _by_host(
+            service for service in services if service.app != app and service.meta.id not in caller_services
         )
 
     def check(self, route: Route, host: str, where: str) -> None:
@@ -42,14 +42,14 @@ class Domains:
     def _problem(self, route: Route, host: str) -> str:
         tenant = self._tenant
         if tenant is None:
-            if any(is_within(host, domain) for domain in self._foreign):
+            if any(is_within(host, domain) for domain in self._foreign_domains):
                 return f"{host} belongs to another tenant"
         elif host == ANY_HOST:
             return f"needs hosts, since tenant {tenant.meta.name} serves only its own domains"
         elif not any(is_within(host, domain) for domain in tenant.domains):
             name = tenant.meta.name
             return f"{host} is not in a domain of tenant {name}; {grant_hint(name, 'domain', host.removeprefix('*.'))}"
-        if owner := _reserved_for(self._reserved, host):
+        if owner := _reserved_for(self._reserved_domains, host):
             return "" if owner == self._app else f"{host} is reserved for another app"
         if self._takes_requests(route, host) or self._changes_tls(route, host):
             return (
@@ -59,37 +59,40 @@ class Domains:
         return ""
 
     def _takes_requests(self, route: Route, host: str) -> bool:
-        served_as = next((name for name in names_covering(host) if name in self._own or name in self._protected), "")
-        theirs = self._protected.get(served_as, [])
-        own = self._own.get(host, [])
-        if not theirs or any(match_of(existing) == match_of(route) for existing in own):
+        served_as = next(
+            (name for name in names_covering(host) if name in self._app_routes or name in self._protected_routes), ""
+        )
+        protected_routes = self._protected_routes.get(served_as, [])
+        app_routes = self._app_routes.get(host, [])
+        if not protected_routes or any(match_of(existing) == match_of(route) for existing in app_routes):
             return False
-        if served_as.startswith("*.") and not host.startswith("*") and all(map(_is_not_found, theirs)):
-            return False  # it only holds a certificate for names that others serve
+        if served_as.startswith("*.") and not host.startswith("*") and all(map(_is_not_found, protected_routes)):
+            return False  # the other app only holds a certificate for names that others serve
         path = route.exact_path or route.path
         prefixes = [
             existing.path.rstrip("/")
-            for existing in own
+            for existing in app_routes
             if _is_plain_prefix(existing) and _is_below(path, existing.path)
         ]
         if route.path_pattern or route.HasField("tcp") or not prefixes:
             return True
-        # Below its own prefix it may add routes, unless the other app has a more specific one there.
+        # Below its own prefix, an app may add routes, unless the other app has a more specific one there.
         longest = max(prefixes, key=len)
         return any(
             bool(route.exact_path)
             if other_route.path_pattern
-            else _is_below(path, other := other_route.exact_path or other_route.path) and _is_below(other, longest)
-            for other_route in theirs
+            else _is_below(path, other_path := other_route.exact_path or other_route.path)
+            and _is_below(other_path, longest)
+            for other_route in protected_routes
         )
 
     def _changes_tls(self, route: Route, host: str) -> bool:
         """Returns whether the route changes another app's TLS: a certificate applies to all routes of its names, and
         redirects them to HTTPS."""
-        if not route.HasField("tls") or not any(host in names_covering(name)[:2] for name in self._protected):
+        if not route.HasField("tls") or not any(host in names_covering(name)[:2] for name in self._protected_routes):
             return False
-        known = (*self._own.get(host, ()), *self._protected.get(host, ()))
-        return all(tls_source(existing) != tls_source(route) for existing in known)
+        existing_routes = (*self._app_routes.get(host, ()), *self._protected_routes.get(host, ()))
+        return all(tls_source(existing) != tls_source(route) for existing in existing_routes)
 
 
 def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
@@ -125,10 +128,10 @@ def _routes(service: objects.Service) -> Iterator[tuple[str, Route]]:
 
 
 def _by_host(services: Iterable[objects.Service]) -> ByHost:
-    found: ByHost = {}
+    routes_by_host: ByHost = {}
     for host, route in (pair for service in services for pair in _routes(service)):
-        found.setdefault(host, []).append(route)
-    return found
+        routes_by_host.setdefault(host, []).append(route)
+    return routes_by_host
 
 
 def _is_not_found(route: Route) -> bool:
@@ -136,8 +139,8 @@ def _is_not_found(route: Route) -> bool:
 
 
 def _is_plain_prefix(route: Route) -> bool:
-    narrowed = route.exact_path or route.path_pattern or route.methods or route.headers or route.query
-    return not narrowed and not route.HasField("tcp")
+    has_conditions = route.exact_path or route.path_pattern or route.methods or route.headers or route.query
+    return not has_conditions and not route.HasField("tcp")
 
 
 def _is_below(path: str, prefix: str) -> bool:

@@ -36,8 +36,8 @@ T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 KeyAndTask = tuple[tuple[str, str], objects.Task]  # a task's key in the draft, and the task
 
-CHANGES_MAX = 1_000  # objects that one pass changes; what is left is the next pass's
-ATOMIC_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # of changes that are made together or not at all
+CHANGES_MAX = 1_000  # the most objects that one pass changes; the rest wait for the next pass
+ATOMIC_BYTES_MAX = PLAN_BYTES_MAX * 3 // 2  # the limit for changes that must be committed together
 _MESSAGES = {kind.message.__name__: kind.message for kind in KINDS}
 
 
@@ -48,15 +48,16 @@ class Draft:
         self, store: Store, now_unix_ms: int, new_id: Callable[[], str], boundary: FaultBoundary = NO_BOUNDARY
     ) -> None:
         self.boundary = boundary
-        # While a step runs in `isolate`: what the plan had of each object that the step has touched, with a copy of it.
+        # The undo log of a step in `isolate`: the draft's earlier entry for each touched object, with a deep copy.
         self._undo: dict[tuple[str, str], tuple[Message | None, Message | None] | None] | None = None
         self.store = store
         self.now_unix_ms = now_unix_ms
         self.new_id = new_id
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}
-        self._stored: dict[tuple[str, int | None], list[KeyAndTask]] = {}  # tasks by service and slot; None: all slots
-        self._created: dict[tuple[str, int | None], list[KeyAndTask]] = {}  # the same
+        # Tasks by service id and slot. The slot None lists the tasks of all slots.
+        self._stored_task_cache: dict[tuple[str, int | None], list[KeyAndTask]] = {}
+        self._created_tasks: dict[tuple[str, int | None], list[KeyAndTask]] = {}
         self._unmeasured: list[tuple[str, str]] = []
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
@@ -92,13 +93,13 @@ class Draft:
     @cached_property
     def pools(self) -> Pools:
         """Returns the space that all tenants' volumes have reserved. A plan that places a volume counts it here."""
-        others = () if unfiltered(self.store) is self.store else unfiltered(self.store).table(objects.Volume)
-        own = self.store.table(objects.Volume)
-        granted = {
+        all_volumes = () if unfiltered(self.store) is self.store else unfiltered(self.store).table(objects.Volume)
+        visible_volumes = self.store.table(objects.Volume)
+        granted_pools = {
             tenant.meta.name: tenant.pools for tenant in unfiltered(self.store).table(objects.Tenant) if tenant.isolated
         }
-        volumes = chain(self.volumes(), (volume for volume in others if volume.meta.id not in own))
-        return Pools(volumes, granted, is_rehearsal(self.store))
+        volumes = chain(self.volumes(), (volume for volume in all_volumes if volume.meta.id not in visible_volumes))
+        return Pools(volumes, granted_pools, is_rehearsal(self.store))
 
     @cached_property
     def strictness(self) -> Strictness:
@@ -107,10 +108,10 @@ class Draft:
     @cached_property
     def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:
         """Returns the stored resumable tasks by service id, slot and run, ignoring the draft's changes."""
-        found: dict[tuple[str, int, int], list[objects.Task]] = {}
+        tasks_by_run: dict[tuple[str, int, int], list[objects.Task]] = {}
         for task in self.store.table(objects.Task).where(resumable):
-            found.setdefault((task.service_id, task.slot, task.run), []).append(task)
-        return found
+            tasks_by_run.setdefault((task.service_id, task.slot, task.run), []).append(task)
+        return tasks_by_run
 
     @cached_property
     def mass_return_unix_ms(self) -> int:
@@ -133,10 +134,14 @@ class Draft:
         return not self._changed or self.size_bytes + size_bytes <= ATOMIC_BYTES_MAX
 
     def isolate(self, owner_id: str, step: Callable[[*Arguments], T], *arguments: *Arguments) -> T | None:
-        """Runs a step for one object. If it raises, or makes the plan too large to commit, its changes are undone, the
-        object has a fault, and the result is None. Leases and room that the step took stay taken for this pass."""
+        """Runs a planning step for one object, and returns its result.
+
+        If the step raises, or makes the plan too large to commit, its changes are undone, a fault is recorded for the
+        object, and the result is None. Leases and pool space that the step took stay taken for this pass.
+        """
         assert self._undo is None, "steps do not nest"
-        self._undo, weighed = {}, (self._bytes, self._unmeasured.copy())
+        self._undo = {}
+        saved_size = (self._bytes, self._unmeasured.copy())
 
         def run() -> T | None:
             result = step(*arguments)
@@ -146,7 +151,7 @@ class Draft:
 
         def roll_back() -> None:
             self._roll_back()
-            self._bytes, self._unmeasured = weighed
+            self._bytes, self._unmeasured = saved_size
 
         try:
             return self.boundary.plan(owner_id, run, roll_back)
@@ -168,44 +173,44 @@ class Draft:
         """Returns an object with the draft's changes applied. It is read-only: use `edit` to change it."""
         key = (message.__name__, identifier)
         if key in self._changed:
-            laid_over: Any = self._changed[key]
-            return None if laid_over is None else laid_over
+            changed_object: Any = self._changed[key]
+            return None if changed_object is None else changed_object
         return self.store.get(message, identifier)
 
     def edit(self, stored: M) -> M:
         """Returns a copy of the object that the plan may change in place; the same copy each time."""
         key = (type(stored).__name__, meta_of(stored).id)
-        self._remember(key)
-        known: Any = self._changed.get(key)
-        if known is None:
-            known = type(stored)()
-            known.CopyFrom(stored)
-            self._changed[key] = known
+        self._save_for_undo(key)
+        editable: Any = self._changed.get(key)
+        if editable is None:
+            editable = type(stored)()
+            editable.CopyFrom(stored)
+            self._changed[key] = editable
             self._unmeasured.append(key)
-        found: M = known
-        return found
+        result: M = editable
+        return result
 
-    def create(self, fresh: M) -> M:
+    def create(self, new_object: M) -> M:
         """Adds a new object; its id must be set. It may still be changed in place."""
-        key = (type(fresh).__name__, meta_of(fresh).id)
-        self._remember(key)
-        self._changed[key] = fresh
+        key = (type(new_object).__name__, meta_of(new_object).id)
+        self._save_for_undo(key)
+        self._changed[key] = new_object
         self._unmeasured.append(key)
-        if isinstance(fresh, objects.Task):
-            for slot in (fresh.slot, None):
-                self._created.setdefault((fresh.service_id, slot), []).append((key, fresh))
-        return fresh
+        if isinstance(new_object, objects.Task):
+            for slot in (new_object.slot, None):
+                self._created_tasks.setdefault((new_object.service_id, slot), []).append((key, new_object))
+        return new_object
 
     def update(self, changed: Message) -> None:
         """Replaces an object with a changed copy of it."""
         key = (type(changed).__name__, meta_of(changed).id)
-        self._remember(key)
+        self._save_for_undo(key)
         self._changed[key] = changed
         self._unmeasured.append(key)
 
     def delete(self, stored: Message) -> None:
         key = (type(stored).__name__, meta_of(stored).id)
-        self._remember(key)
+        self._save_for_undo(key)
         self._changed[key] = None
 
     def forget_unchanged(self, message: type[M], identifier: str) -> None:
@@ -217,16 +222,16 @@ class Draft:
     def changed(self, message: type[M]) -> dict[str, M | None]:
         """Returns the objects that the plan has edited, created or deleted (None) so far, by id."""
         name = message.__name__
-        found: dict[str, Any] = {key[1]: stored for key, stored in self._changed.items() if key[0] == name}
-        return found
+        objects_by_id: dict[str, Any] = {key[1]: stored for key, stored in self._changed.items() if key[0] == name}
+        return objects_by_id
 
     def tasks_of(self, service_id: str, slots: Iterable[int] | None = None) -> list[objects.Task]:
         """Returns the tasks of a service, or of these slots of it, with the draft's changes applied, in no order."""
-        found: list[Any] = []
+        tasks: list[Any] = []
         for slot in (None,) if slots is None else slots:
-            for row in (self._stored_tasks(service_id, slot), self._created.get((service_id, slot), ())):
-                found += starmap(self._changed.get, row)
-        return [task for task in found if task is not None]
+            for entries in (self._stored_tasks(service_id, slot), self._created_tasks.get((service_id, slot), ())):
+                tasks += starmap(self._changed.get, entries)
+        return [task for task in tasks if task is not None]
 
     def tasks(self) -> Iterator[objects.Task]:
         """Yields all tasks of the cluster, with the draft's changes applied."""
@@ -246,14 +251,16 @@ class Draft:
     def builder(self) -> TransactionBuilder:
         """Returns the transaction of everything that differs from the store, in the order of the changes."""
         builder = TransactionBuilder().needs(self._level)
-        everything = unfiltered(self.store)
-        referred = {stored.revision_id for stored in self._changed.values() if type(stored) is objects.Task}
+        unfiltered_store = unfiltered(self.store)
+        used_revision_ids = {stored.revision_id for stored in self._changed.values() if type(stored) is objects.Task}
         for (name, identifier), after in self._changed.items():
-            if type(after) is objects.TaskRevision and identifier not in referred:
+            if type(after) is objects.TaskRevision and identifier not in used_revision_ids:
                 continue
             before = self.store.get(_MESSAGES[name], identifier)
-            if before is None and everything is not self.store and (after is None or meta_of(after).version):
-                before = everything.get(_MESSAGES[name], identifier)  # the plan has read it past the caller's view
+            if before is None and unfiltered_store is not self.store and (after is None or meta_of(after).version):
+                before = unfiltered_store.get(
+                    _MESSAGES[name], identifier
+                )  # the plan has read it past the caller's view
             if after is None:
                 if before is not None:
                     builder.delete(before)
@@ -265,7 +272,7 @@ class Draft:
             builder.check(stored)
         return builder
 
-    def _remember(self, key: tuple[str, str]) -> None:
+    def _save_for_undo(self, key: tuple[str, str]) -> None:
         if self._undo is not None and key not in self._undo:
             self._undo[key] = (self._changed[key], deepcopy(self._changed[key])) if key in self._changed else None
 
@@ -277,8 +284,8 @@ class Draft:
             self._changed[key], content = before
             if before[0] is not None and content is not None:  # in place: earlier steps may still hold the object
                 before[0].CopyFrom(content)
-        for row in self._created.values():
-            row[:] = [edit for edit in row if edit[0] in self._changed]
+        for entries in self._created_tasks.values():
+            entries[:] = [entry for entry in entries if entry[0] in self._changed]
 
     def _require_committable(self) -> None:
         transaction = self.builder().build("", "", 0)
@@ -289,28 +296,28 @@ class Draft:
 
     @property
     def size_bytes(self) -> int:
-        """Adds up the objects that differ from the store. The newest may still change, so it is weighed again later."""
-        newest = 0
+        """Returns the total size of the changed objects. The latest may still change, so it is measured again later."""
+        last_size_bytes = 0
         for key in self._unmeasured:
             after = self._changed.get(key)
             differs = after is not None and self.store.get(type(after), key[1]) != after
-            newest = after.ByteSize() if after is not None and differs else 0
-            self._bytes += newest
+            last_size_bytes = after.ByteSize() if after is not None and differs else 0
+            self._bytes += last_size_bytes
         del self._unmeasured[:-1]
-        self._bytes -= newest
-        return self._bytes + newest
+        self._bytes -= last_size_bytes
+        return self._bytes + last_size_bytes
 
     def _stored_tasks(self, service_id: str, slot: int | None) -> list[KeyAndTask]:
-        row = self._stored.get((service_id, slot))
-        if row is None:
+        entries = self._stored_task_cache.get((service_id, slot))
+        if entries is None:
             table = self.store.table(objects.Task)
             if slot is None:
                 keys = (("Task", task_id) for task_id in table.ids_by("service", service_id))
-                row = list(zip(keys, table.by("service", service_id), strict=True))
+                entries = list(zip(keys, table.by("service", service_id), strict=True))
             else:
-                row = [(("Task", task.meta.id), task) for task in table.grouped(slot_of, (service_id, slot))]
-            self._stored[service_id, slot] = row
-        return row
+                entries = [(("Task", task.meta.id), task) for task in table.grouped(slot_of, (service_id, slot))]
+            self._stored_task_cache[service_id, slot] = entries
+        return entries
 
 
 Plan = Callable[[Draft], T]

@@ -1,12 +1,17 @@
 """Derives the endpoints and frontends for balancers and DNS from services and tasks; they are never stored. Pure.
 
-A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready,
-so that it keeps its connections until it ends, and gets new ones only while no other task is ready. A
-task whose host is down is suspended until it is given up. It keeps its connections, and gets no new ones
-unless only the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). If its host returns later, it is
-suspended again while it stops, so that it can finish its work. A kept task stays an endpoint that is not ready: hosts
-that return from a partition one by one keep using it (daemon/agent/disconnected/endpoints.py). Of a service with a
-primary, only that task is ready (primaries.py).
+An endpoint is a task that can get traffic. A frontend is a service's virtual address, ports and routes.
+
+A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready, so
+that it keeps its connections until it ends, and gets new ones only while no other task is ready.
+
+A task whose host is down is suspended until it is given up. It keeps its connections, and gets no new ones unless only
+the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). If its host returns later, it is suspended
+again while it stops, so that it can finish its work.
+
+A kept task (`on_disconnect: keep`) stays an endpoint that is not ready, so hosts that return from a partition one by
+one keep using it (daemon/agent/disconnected/endpoints.py). In a service with a primary, only the primary is ready
+(primaries.py).
 """
 
 from __future__ import annotations
@@ -34,7 +39,9 @@ from raft.store import Store
 from spec.templates import TemplateError
 from spec.zones import is_kept
 
-ENDPOINTS_LABEL, ALL, NEEDED = "endpoints", "all", "needed"  # node label: which endpoints it gets
+ENDPOINTS_LABEL = "endpoints"  # the node label that says which endpoints a host gets: ALL or NEEDED
+ALL = "all"
+NEEDED = "needed"
 ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters get all endpoints by default
 
 
@@ -64,14 +71,16 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
     if node is None:
         return None
     absent = task.absence.reachable or (starting and kept(task))
-    first = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
-    runs = node.state != objects.NODE_STATE_DOWN and first <= task.status.state <= objects.TASK_STATE_STOPPING
-    suspended = not (runs or absent)
+    first_state = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
+    is_running = (
+        node.state != objects.NODE_STATE_DOWN and first_state <= task.status.state <= objects.TASK_STATE_STOPPING
+    )
+    suspended = not (is_running or absent)
     may_connect = starting and suspended and (_may_return(task) or _may_finish_work(task, node))
     if suspended and not (may_connect and feature_level_of(store) >= STALL_LEVEL):
         return None
-    stands_in = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
-    ready = stands_in if absent else task.status.ready and wanted(task) and runs
+    serves_while_absent = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
+    ready = serves_while_absent if absent else task.status.ready and wanted(task) and is_running
     in_use = not suspended and gets_traffic(store.get(objects.Service, task.service_id), task)
     spec = spec_of(task)
     claimants = primaries(store, task.service_id) if spec.HasField("stateful") else []
@@ -105,7 +114,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
 
 
 def _may_return(task: objects.Task) -> bool:
-    """Returns whether a task may serve on after its host was down. One that waits for its host is not marked lost."""
+    """Returns whether a task may serve again after its host was down. A task awaiting its host is not marked lost."""
     return not task.fenced and (resumable(task) or (wanted(task) and task.status.state == objects.TASK_STATE_RUNNING))
 
 
@@ -145,9 +154,9 @@ def weight_of(store: Store, task: objects.Task, node: objects.Node) -> int:
         return task.status.balance_weight
     if balance.policy != objects.BALANCE_POLICY_WEIGHTED:
         return 0
-    for each in balance.weights:
-        if constraints.parse(each.constraint).allows(node):
-            return each.weight
+    for rule in balance.weights:
+        if constraints.parse(rule.constraint).allows(node):
+            return rule.weight
     return 1
 
 
@@ -155,21 +164,23 @@ def frontend_of(store: Store, service: objects.Service) -> objects.Frontend | No
     """Returns the service's frontend, or None if it has no network, or is being removed and no longer needed."""
     if (service.removing and not service.removed_in_order) or not service.spec.networks:
         return None
-    found = {
+    networks_by_name = {
         name: network_of(store, service.meta.tenant, service.app, service.spec, name) for name in service.spec.networks
     }
-    network_ids = {name: network.meta.id for name, network in found.items() if network is not None}
+    network_ids = {name: network.meta.id for name, network in networks_by_name.items() if network is not None}
     frontend = frontend_with(as_published(service), network_ids, export_of(store, service))
     if service.removing:
         _unpublish(frontend)
     if service.spec.HasField("stateful"):
-        lost = (task for task in store.table(objects.Task).by("service", service.meta.id) if _is_lost(store, task))
-        frontend.lost_members.update({task.slot: task.address for task in sorted(lost, key=age_key)})
+        lost_tasks = (
+            task for task in store.table(objects.Task).by("service", service.meta.id) if _is_lost(store, task)
+        )
+        frontend.lost_members.update({task.slot: task.address for task in sorted(lost_tasks, key=age_key)})
     return frontend
 
 
 def _unpublish(frontend: objects.Frontend) -> None:
-    """Takes away, in place, what another service may have claimed already."""
+    """Clears, in place, the export, addresses, routes and ports that another service may have claimed already."""
     frontend.ClearField("export")
     frontend.ClearField("fixed_addresses")
     if frontend.http.routes:
@@ -190,17 +201,17 @@ def frontend_with(
     """Builds a service's frontend. `network_ids` maps the network names in its Compose file to ids."""
     networks = []
     aliases: dict[str, objects.StringList] = {}
-    fixed: dict[str, objects.StringList] = {}
+    fixed_addresses: dict[str, objects.StringList] = {}
     for name in service.spec.networks:
         if (network_id := network_ids.get(name)) is not None:
             networks.append(network_id)
-            further = [*service.spec.network_aliases[name].values] if name in service.spec.network_aliases else []
+            extra_names = [*service.spec.network_aliases[name].values] if name in service.spec.network_aliases else []
             if service.spec.container_name:
-                further.append(service.spec.container_name)
-            if further:
-                aliases[network_id] = objects.StringList(values=further)
+                extra_names.append(service.spec.container_name)
+            if extra_names:
+                aliases[network_id] = objects.StringList(values=extra_names)
             if name in service.spec.fixed_addresses:
-                fixed[network_id] = service.spec.fixed_addresses[name]
+                fixed_addresses[network_id] = service.spec.fixed_addresses[name]
     return objects.Frontend(
         service_id=service.meta.id,
         service=service.meta.name,
@@ -215,20 +226,25 @@ def frontend_with(
         labels=service.meta.labels,
         autoscale=service.spec.autoscale if service.spec.HasField("autoscale") else None,
         scraped=metrics_to_scrape(service),
-        fixed_addresses=fixed,
+        fixed_addresses=fixed_addresses,
         http=service.spec.http if service.spec.HasField("http") else None,
         export=export,
         canary=_canary_of(service) if service.spec.HasField("http") else None,
-        depends_on=[each.service for each in service.spec.depends_on if each.condition != each.CONDITION_COMPLETED],
+        depends_on=[
+            dependency.service
+            for dependency in service.spec.depends_on
+            if dependency.condition != dependency.CONDITION_COMPLETED
+        ],
         idle=service.stopped or service.removing or is_scaled_to_zero(service) or is_job(service.spec),
         follows_primary=has_primary_probe(service.spec),
     )
 
 
 def _canary_of(service: objects.Service) -> Canary | None:
-    rollout, steps = service.rollout, service.spec.rollout.steps
-    over = rollout.generation != service.generation or rollout.state == objects.Rollout.STATE_DONE
-    if over or rollout.back_to or rollout.step >= len(steps):
+    rollout = service.rollout
+    steps = service.spec.rollout.steps
+    is_over = rollout.generation != service.generation or rollout.state == objects.Rollout.STATE_DONE
+    if is_over or rollout.back_to or rollout.step >= len(steps):
         return None
     return Canary(generation=service.generation, share_millionths=steps[rollout.step].share_millionths)
 

@@ -23,5 +23,5 @@ def export_of(store: Store, service: objects.Service) -> ExportSpec | None:
         return None
     if not may_export(store, Requester.deploying(store, service.meta.tenant, service.app, service.meta.name)):
         return None
-    asked = service.spec.export
-    return ExportSpec(ports=exported_ports(service.spec), regions=asked.regions, failover=asked.failover)
+    export = service.spec.export
+    return ExportSpec(ports=exported_ports(service.spec), regions=export.regions, failover=export.failover)

@@ -32,17 +32,18 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
         return []
     isolated = isolated_tenants(store)
     policies = Policies(map(policy_value, store.table(objects.Policy)), isolated)
-    found = []
+    entries = []
     for frontend in filter(None, (frontend_of(store, service) for service in services)):
-        stored = filter(None, (store.get(objects.Network, network_id) for network_id in frontend.networks))
-        entry = entry_for(frontend, region, policies, {network.meta.id: network_value(network) for network in stored})
+        networks = filter(None, (store.get(objects.Network, network_id) for network_id in frontend.networks))
+        entry = entry_for(frontend, region, policies, {network.meta.id: network_value(network) for network in networks})
         entry.isolated = entry.tenant in isolated
-        found += [entry] if entry.ports else []
-    # A report that is too large would be refused whole, so the largest entries give way.
-    found.sort(key=lambda export: (export.ByteSize(), name_of(export)))
-    sizes = itertools.accumulate(export.ByteSize() for export in found)
+        if entry.ports:
+            entries.append(entry)
+    # A report that is too large would be refused whole, so the largest entries are dropped.
+    entries.sort(key=lambda export: (export.ByteSize(), name_of(export)))
+    sizes = itertools.accumulate(export.ByteSize() for export in entries)
     return sorted(
-        (export for export, size in zip(found, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of
+        (export for export, size in zip(entries, sizes, strict=True) if size <= CATALOGUE_BYTES_MAX), key=name_of
     )
 
 
@@ -66,8 +67,8 @@ def entry_for(frontend: objects.Frontend, region: str, policies: Policies, netwo
 
 def usable_exports(entries: Iterable[RegionExport]) -> list[RegionExport]:
     """Returns the well-formed entries of a peer's catalogue, without duplicates."""
-    found = {name_of(entry): entry for entry in entries if _is_well_formed(entry)}
-    return [found[name] for name in sorted(found)[:EXPORTS_MAX]]
+    entries_by_name = {name_of(entry): entry for entry in entries if _is_well_formed(entry)}
+    return [entries_by_name[name] for name in sorted(entries_by_name)[:EXPORTS_MAX]]
 
 
 def name_of(export: RegionExport) -> str:

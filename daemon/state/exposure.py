@@ -21,8 +21,8 @@ def hosts_in_the_clear(store: Store) -> list[str]:
     if cluster.encryption.sending:
         return []
     sites = {node.meta.id: zone_of(node) if is_stretched(cluster) else "" for node in nodes}
-    sizes = Counter(sites.values())  # between sites, everything is encrypted
-    return sorted(node.meta.name for node in nodes if sizes[sites[node.meta.id]] > 1 and _is_on_internet(node))
+    site_sizes = Counter(sites.values())  # between sites, everything is encrypted
+    return sorted(node.meta.name for node in nodes if site_sizes[sites[node.meta.id]] > 1 and _is_on_internet(node))
 
 
 def exposed_address(store: Store, cluster: objects.Cluster, node: objects.Node) -> str:
@@ -32,8 +32,10 @@ def exposed_address(store: Store, cluster: objects.Cluster, node: objects.Node) 
         return node.address if _is_on_internet(node) else ""
     if zone_of(node) not in zones_of(store):
         return ""
-    public = (node, *store.table(objects.Node).where(_is_on_internet))
-    return next((other.address for other in public if zone_of(other) == zone_of(node) and _is_on_internet(other)), "")
+    candidates = (node, *store.table(objects.Node).where(_is_on_internet))
+    return next(
+        (other.address for other in candidates if zone_of(other) == zone_of(node) and _is_on_internet(other)), ""
+    )
 
 
 def _is_on_internet(node: objects.Node) -> bool:
@@ -41,7 +43,10 @@ def _is_on_internet(node: objects.Node) -> bool:
 
 
 def encrypts_for(cluster: objects.Cluster, address: str) -> bool:
-    """Returns whether a host at this address turns encryption on: in a strict cluster, unless somebody has chosen."""
+    """Returns whether a host at this address turns encryption on.
+
+    A public address does so in a strict cluster, unless encryption was configured explicitly.
+    """
     return cluster.strict and not cluster.network.encryption and is_on_internet(address)
 
 

@@ -50,17 +50,21 @@ def waits_for_holder(
     }
     for volume in volumes:
         for other in stopping[volume.node_id]:
-            own = mounts_of(task, volume)
-            theirs = mounts_of(other, volume)
-            if theirs and not all(mount.read_only for mount in (*own, *theirs)):  # readers do not conflict
+            task_mounts = mounts_of(task, volume)
+            other_mounts = mounts_of(other, volume)
+            if other_mounts and not all(
+                mount.read_only for mount in (*task_mounts, *other_mounts)
+            ):  # readers do not conflict
                 return _message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))
     if paths:
-        of_app = draft.store.table(objects.Task).by("app", (task.meta.tenant, task.app))
-        for other in _stopping_tasks(draft, of_app, task, nodes):
-            common = [path for path in data_mounts(spec_of(other)) if any(_overlap(path, own) for own in paths)]
-            if common:
-                return _message(other, nodes, f"both use {common[0]} of their host")
+        app_tasks = draft.store.table(objects.Task).by("app", (task.meta.tenant, task.app))
+        for other in _stopping_tasks(draft, app_tasks, task, nodes):
+            shared_paths = [
+                path for path in data_mounts(spec_of(other)) if any(_overlap(path, task_path) for task_path in paths)
+            ]
+            if shared_paths:
+                return _message(other, nodes, f"both use {shared_paths[0]} of their host")
     return ""
 
 
@@ -73,24 +77,26 @@ def data_host(
 ) -> tuple[str, objects.Task | None]:
     """Returns the host with data that `task` may take over, if it accepts tasks or soon will again, and the task
     that still holds the data. `anonymous` has the volumes that are available to it."""
-    places = [(volume.node_id, holder_of(draft, volume)) for volume in anonymous]
-    before = _last_that_ran(draft, task) if task.inherits else None
-    if before is not None and has_local_mounts(before):
-        places.append((before.node_id, None if gone(before) else before))
-    awaited = {node_id for node_id, _ in places}
-    with_data = {volume.node_id for volume in anonymous if not volume.anonymous.blank}
+    candidates = [(volume.node_id, holder_of(draft, volume)) for volume in anonymous]
+    predecessor = _last_that_ran(draft, task) if task.inherits else None
+    if predecessor is not None and has_local_mounts(predecessor):
+        candidates.append((predecessor.node_id, None if gone(predecessor) else predecessor))
+    awaited_hosts = {node_id for node_id, _ in candidates}
+    hosts_with_data = {volume.node_id for volume in anonymous if not volume.anonymous.blank}
     if (owner := layer_owner(draft, task, image_digest)) is not None:
-        places.append((owner.node_id, None if gone(owner) else owner))
+        candidates.append((owner.node_id, None if gone(owner) else owner))
         if has_local_data(owner):
-            awaited.add(owner.node_id)
+            awaited_hosts.add(owner.node_id)
         if has_layer_data(owner):
-            with_data.add(owner.node_id)
-    for node_id, _ in places:
+            hosts_with_data.add(owner.node_id)
+    for node_id, _ in candidates:
         node = nodes.get(node_id, objects.Node())
         is_open = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
-        may_return = (node_id in with_data or node.was_shut_down) and _waits_for_return(draft, task, node)
-        if is_open or (node_id in awaited and (is_temporarily_cordoned(node) or may_return)):
-            return node_id, next((holder for host, holder in places if host == node_id and holder is not None), None)
+        may_return = (node_id in hosts_with_data or node.was_shut_down) and _waits_for_return(draft, task, node)
+        if is_open or (node_id in awaited_hosts and (is_temporarily_cordoned(node) or may_return)):
+            return node_id, next(
+                (holder for host, holder in candidates if host == node_id and holder is not None), None
+            )
     return "", None
 
 
@@ -106,29 +112,34 @@ def _waits_for_return(draft: Draft, task: objects.Task, node: objects.Node) -> b
     return waits
 
 
-def waits_to_inherit(before: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """Returns why the next task of a slot waits for `before`, which is being stopped."""
-    what = "the data of its volumes without a name" if before.status.keeps_data else "its files"
-    return _message(before, nodes, f"it takes over {what}")
+def waits_to_inherit(predecessor: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
+    """Returns why the next task of a slot waits for `predecessor`, which is being stopped."""
+    data_text = "the data of its volumes without a name" if predecessor.status.keeps_data else "its files"
+    return _message(predecessor, nodes, f"it takes over {data_text}")
 
 
 def inherited_owner(draft: Draft, task: objects.Task, node_id: str) -> str:
     """Returns the id of the first owner of the anonymous volumes that `task` takes over on that host, or ""."""
-    before = _last_that_ran(draft, task) if task.inherits else None
-    if before is None or before.node_id != node_id or not before.status.keeps_data or not gone(before):
+    predecessor = _last_that_ran(draft, task) if task.inherits else None
+    if (
+        predecessor is None
+        or predecessor.node_id != node_id
+        or not predecessor.status.keeps_data
+        or not gone(predecessor)
+    ):
         return ""
-    if is_renewed(draft, task) and before.generation != task.generation:
+    if is_renewed(draft, task) and predecessor.generation != task.generation:
         return ""
-    return before.inherits or before.meta.id
+    return predecessor.inherits or predecessor.meta.id
 
 
 def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
     """Returns the newest of the slot's earlier tasks that was started."""
     tasks = draft.tasks_of(task.service_id, (task.slot,))
-    ran = [
+    started_tasks = [
         other for other in tasks if other.meta.id != task.meta.id and assigned(other) and other.status.started_unix_ms
     ]
-    return max(ran, key=age_key, default=None)
+    return max(started_tasks, key=age_key, default=None)
 
 
 def _stopping_tasks(
@@ -151,18 +162,18 @@ def _mounts(draft: Draft, task: objects.Task) -> Mounts:
         volume = volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
         if volume is not None:
             ids[name] = volume.meta.id
-    found: dict[str, list[objects.Mount]] = {}
+    mounts_by_volume: dict[str, list[objects.Mount]] = {}
     for mount in spec_of(task).container.mounts:
         if mount.source in ids:
-            found.setdefault(ids[mount.source], []).append(mount)
-    return found
+            mounts_by_volume.setdefault(ids[mount.source], []).append(mount)
+    return mounts_by_volume
 
 
-def _overlap(one: str, other: str) -> bool:
-    return one == other or one.startswith(f"{other}/") or other.startswith(f"{one}/")
+def _overlap(first: str, second: str) -> bool:
+    return first == second or first.startswith(f"{second}/") or second.startswith(f"{first}/")
 
 
-def _message(other: objects.Task, nodes: Mapping[str, objects.Node], why: str) -> str:
+def _message(other: objects.Task, nodes: Mapping[str, objects.Node], reason: str) -> str:
     name = f"{other.app}/{other.meta.name}"
     state = "been cleaned up" if ended(other) else "ended"
-    return f"waits until {name} has {state} on {nodes[other.node_id].meta.name}: {why}"
+    return f"waits until {name} has {state} on {nodes[other.node_id].meta.name}: {reason}"

@@ -34,7 +34,7 @@ def format_change(change: Change) -> str:
 
 
 def owner_of_event(event: objects.Event) -> Owner:
-    if event.kind == "certificate":  # shared with all hosts, and that of the tenant whose route it serves
+    if event.kind == "certificate":  # shared with all hosts, but belongs to the tenant whose route it serves
         return Owner.TENANT
     kind = _kind_of_word(event.kind)
     return kind.owner_with(event.tenant) if kind is not None else Owner.ADMINS

@@ -41,43 +41,46 @@ def check_listeners(store: Store, app: control.AppSpec, own_services: Iterable[s
     if not any(port.published for spec in app.services.values() for port in spec.ports):
         return
     nodes = [node for node in store.table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
-    own = set(own_services)
+    app_service_ids = set(own_services)
     for name in sorted(app.services):
         for port in app.services[name].ports:
             if not port.published:
                 continue
-            asked = host_port(port)
-            found = [(node, listener) for node in nodes if (listener := listener_at(node, asked)) is not None]
-            found = [(node, listener) for node, listener in found if _service_of(store, listener) not in own]
-            found = [
-                (node, listener) for node, listener in found if listener.program != PROXY_PROGRAM
-            ]  # routes.py decides
-            if found and (port.mode != objects.PortSpec.MODE_HOST or len(found) == len(nodes)):
-                raise _port_refusal(store, name, asked, found)
+            requested_port = host_port(port)
+            conflicts = [
+                (node, listener) for node in nodes if (listener := listener_at(node, requested_port)) is not None
+            ]
+            conflicts = [
+                (node, listener) for node, listener in conflicts if _service_of(store, listener) not in app_service_ids
+            ]
+            # routes.py checks conflicts with Fairway's own proxy.
+            conflicts = [(node, listener) for node, listener in conflicts if listener.program != PROXY_PROGRAM]
+            if conflicts and (port.mode != objects.PortSpec.MODE_HOST or len(conflicts) == len(nodes)):
+                raise _port_refusal(store, name, requested_port, conflicts)
 
 
 def listens(node: objects.Node, port: HostPort) -> bool:
     """Returns whether a program of the host holds the port. Tasks do not count, since they end soon."""
-    found = listener_at(node, port)
-    return found is not None and not found.container_id
+    listener = listener_at(node, port)
+    return listener is not None and not listener.container_id
 
 
 def program_of(store: Store, node: objects.Node, listener: objects.HostListener) -> str:
     """Returns the listener's name for a message, if the caller may see the host's listeners and any task behind it."""
-    named = caller_view(store)
-    shown = named.get(objects.Node, node.meta.id) or objects.Node()
+    visible_store = caller_view(store)
+    visible_node = visible_store.get(objects.Node, node.meta.id) or objects.Node()
     task_id = listener.container_id
-    hidden_task = task_id in unfiltered(store).table(objects.Task) and task_id not in named.table(objects.Task)
-    if hidden_task or listener not in shown.description.listeners:
+    hidden_task = task_id in unfiltered(store).table(objects.Task) and task_id not in visible_store.table(objects.Task)
+    if hidden_task or listener not in visible_node.description.listeners:
         return "another program"
     return listener.program or THE_KERNEL
 
 
 def _port_refusal(
-    store: Store, name: str, port: HostPort, found: list[tuple[objects.Node, objects.HostListener]]
+    store: Store, name: str, port: HostPort, conflicts: list[tuple[objects.Node, objects.HostListener]]
 ) -> Refused:
-    programs = sorted({program_of(store, node, listener) for node, listener in found})
-    hosts = names_text(sorted(node.meta.name for node, _ in found), "hosts", NAMES_SHOWN_MAX)
+    programs = sorted({program_of(store, node, listener) for node, listener in conflicts})
+    hosts = names_text(sorted(node.meta.name for node, _ in conflicts), "hosts", NAMES_SHOWN_MAX)
     verb = "listens" if len(programs) == 1 else "listen"
     return Refused(
         f"service {name} cannot publish port {port_text(port)}: {' and '.join(programs[:NAMES_SHOWN_MAX])} {verb} on "

@@ -22,7 +22,7 @@ from spec.app import DEFAULT_TENANT
 from spec.maintenance.runs import has_ended
 
 PREFETCH_HOSTS_MAX = 32
-IMAGES_LABEL = "images"  # of a node; "all": it fetches every image ahead in a cluster of any size
+IMAGES_LABEL = "images"  # a node label; with "all", the host prefetches every image, however large the cluster
 
 
 class ImageScope(NamedTuple):
@@ -44,7 +44,7 @@ class Importer(NamedTuple):
     """Describes the caller who loads, pulls or tags an image."""
 
     tenant: str
-    scopes: Scopes  # that get the image
+    scopes: Scopes  # the scopes that get the image
     untrusted: bool = False  # not an admin, or the cluster pulling for a strict tenant
 
     @property
@@ -69,8 +69,8 @@ def name_on_hosts(scope: ImageScope, name: str, manifest_digest: str) -> str:
 
 def app_scopes(store: Store, tenant: str, app: str) -> Scopes:
     """Returns an app's scopes in lookup order: its own, its tenant's, then the shared one unless it is isolated."""
-    own = (ImageScope(tenant, app), ImageScope(tenant))
-    return own if isolated_tenant(store, tenant) else (*own, SHARED)
+    scopes = (ImageScope(tenant, app), ImageScope(tenant))
+    return scopes if isolated_tenant(store, tenant) else (*scopes, SHARED)
 
 
 def scopes_for(store: Store, user: objects.Service | objects.Task) -> Scopes:
@@ -93,10 +93,10 @@ def find_image(store: Store, scopes: Scopes, reference: str) -> objects.Image | 
     if at:
         # A registry may have it by the digest of an index, of which the cluster holds one platform's manifest.
         by_index = (image for image in store.table(objects.Image) if image.index_digest == digest)
-        found = image_of_digest(store, scopes, digest) or _first_in(scopes, by_index)
+        match = image_of_digest(store, scopes, digest) or _first_in(scopes, by_index)
     else:
-        found = next(filter(None, (image_named(store, scope, name) for scope in scopes)), None)
-    return None if found is None or is_project_files(found.meta.name) else found
+        match = next(filter(None, (image_named(store, scope, name) for scope in scopes)), None)
+    return None if match is None or is_project_files(match.meta.name) else match
 
 
 def image_of_digest(store: Store, scopes: Scopes, manifest_digest: str) -> objects.Image | None:
@@ -149,8 +149,8 @@ def is_fetching_images(store: Store, service: objects.Service, node_id: str) -> 
     Project files do not count: a worker gets them only once it has the task."""
     if is_on_demand(feature_level_of(store), len(store.table(objects.Node))):
         tasks = (task for task in store.table(objects.Task).by("node", node_id) if task.service_id == service.meta.id)
-        told = any(next_images(service, task) for task in tasks if not gone(task))
-        if not told and not keeps_all_images(store.get(objects.Node, node_id)):
+        needs_next_image = any(next_images(service, task) for task in tasks if not gone(task))
+        if not needs_next_image and not keeps_all_images(store.get(objects.Node, node_id)):
             return False
     for digest in digests_of(service).difference(project_file_digests(service.spec.container)):
         images = store.table(objects.Image).by("manifest", digest)
@@ -177,31 +177,34 @@ def replaced_image(reference: str) -> str:
 
 def unused_images(store: Store) -> list[objects.Image]:
     """Returns the images that no service, revision, release, task or maintenance uses, and no service names."""
-    used, packages = images_in_use(store), packages_in_use(unfiltered(store))
-    named = {
+    used_digests = images_in_use(store)
+    packages = packages_in_use(unfiltered(store))
+    references = {
         (scopes_for(store, service), name)
         for service in unfiltered(store).table(objects.Service)
         if not service.removing
         for name in image_names(service.spec.container)
     }
-    wanted = {image.meta.id for image in (find_image(store, *each) for each in named) if image is not None}
+    referenced_ids = {
+        image.meta.id for image in (find_image(store, *reference) for reference in references) if image is not None
+    }
     return [
         image
         for image in store.table(objects.Image)
-        if (scope_of(image), image.manifest_digest) not in used
+        if (scope_of(image), image.manifest_digest) not in used_digests
         and image.manifest_digest not in packages
-        and image.meta.id not in wanted
+        and image.meta.id not in referenced_ids
     ]
 
 
 def images_only_on(store: Store, node_id: str) -> list[objects.Image]:
     """Returns the images that no other host holds, except unused ones that were pulled or are project files."""
     table = store.table(objects.Image)
-    held = (image for image in table if node_id in image.node_ids)
+    host_images = (image for image in table if node_id in image.node_ids)
     only_here = [
         image
-        for image in held
-        if all(set(same.node_ids) <= {node_id} for same in table.by("manifest", image.manifest_digest))
+        for image in host_images
+        if all(set(duplicate.node_ids) <= {node_id} for duplicate in table.by("manifest", image.manifest_digest))
     ]
     unused = unused_images(store) if only_here else []
     dispensable = {image.meta.id for image in unused if image.pulled_unix_ms or is_project_files(image.meta.name)}
@@ -217,25 +220,27 @@ def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
     """Returns the manifest digests that services, revisions, releases and tasks use, each with the scopes in
     which they are looked up. Covers all tenants, since some share their images."""
     store = unfiltered(store)
-    uses: list[Any] = store.table(objects.Task).group_keys(_of_task)
-    uses += store.table(objects.Service).group_keys(_of_service)
-    uses += store.table(Release).group_keys(_of_release)
+    uses: list[Any] = store.table(objects.Task).group_keys(_task_image_keys)
+    uses += store.table(objects.Service).group_keys(_service_image_keys)
+    uses += store.table(Release).group_keys(_release_image_keys)
     return {(scope, digest) for tenant, app, digest in set(uses) for scope in app_scopes(store, tenant, app)}
 
 
-def _of_task(task: objects.Task) -> list[tuple[str, str, str]]:
+def _task_image_keys(task: objects.Task) -> list[tuple[str, str, str]]:
     present = not gone(task) or task.status.state < objects.TASK_STATE_EXITED
     return [(tenant_of(task), task.app, digest) for digest in digests_of(task)] if present else []
 
 
-def _of_service(service: objects.Service) -> list[tuple[str, str, str]]:
+def _service_image_keys(service: objects.Service) -> list[tuple[str, str, str]]:
     digests = digests_of(service).union(*map(digests_of, service.revisions))
     return [(tenant_of(service), service.app, digest) for digest in digests]
 
 
-def _of_release(release: Release) -> list[tuple[str, str, str]]:
+def _release_image_keys(release: Release) -> list[tuple[str, str, str]]:
     services = release.services.values()
-    digests = {digest for each in services for digest in (each.image_digest, *extra_digests(each.spec.container))}
+    digests = {
+        digest for service in services for digest in (service.image_digest, *extra_digests(service.spec.container))
+    }
     return [(tenant_of(release), release.app, digest) for digest in sorted(digests - {""})]
 
 

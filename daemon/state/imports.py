@@ -29,11 +29,11 @@ def is_routable(region: Region) -> bool:
 def gateways_of(region: Region) -> list[str]:
     """Returns the addresses at which the region's gateways are tried. A region behind NAT knows only its private
     ones, so the public addresses that it was paired at come first. Proxies use only those that answer."""
-    reported = list(region.report.gateway_addresses)
-    if not reported or any(map(is_on_internet, reported)):
-        return reported
-    given = (address_in(address.host) for address in region.fixed_addresses if is_on_internet(address.host))
-    return [*dict.fromkeys(map(str, given)), *reported]
+    reported_addresses = list(region.report.gateway_addresses)
+    if not reported_addresses or any(map(is_on_internet, reported_addresses)):
+        return reported_addresses
+    paired_addresses = (address_in(address.host) for address in region.fixed_addresses if is_on_internet(address.host))
+    return [*dict.fromkeys(map(str, paired_addresses)), *reported_addresses]
 
 
 def concerns_imports(batch: ChangeBatch) -> bool:
@@ -69,15 +69,18 @@ def region_items(store: Store) -> dict[str, HostItem]:
 
 
 def plan_import_addresses(draft: Draft) -> None:
-    """Takes a bounded step toward one address lease per import. If the pool is full, an import waits unnamed."""
+    """Creates and deletes a limited number of address leases, so that each import ends up with one.
+
+    If the pool is full, an import stays without an address.
+    """
     pool = LeasePool(draft.store)
     leases = _leases(draft.store)
     regions = draft.store.table(Region).where(is_routable)
-    wanted = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
-    for holder in sorted(leases.keys() - wanted)[:LEASES_AT_ONCE_MAX]:
+    wanted_holders = {f"{region.meta.id}/{name_of(export)}" for region in regions for export in region.report.exports}
+    for holder in sorted(leases.keys() - wanted_holders)[:LEASES_AT_ONCE_MAX]:
         draft.delete(leases[holder])
     with contextlib.suppress(Refused):
-        for holder in sorted(wanted - leases.keys())[:LEASES_AT_ONCE_MAX]:
+        for holder in sorted(wanted_holders - leases.keys())[:LEASES_AT_ONCE_MAX]:
             draft.create(pool.vip(holder, IMPORT_VIP)[0])
 
 

@@ -15,7 +15,7 @@ from proto.objects_pb2 import HEALTH_UNHEALTHY, Service, ServiceSpec, Task, Task
 from proto.rules.levels import LAYER_LEVEL
 from raft.cluster_level import feature_level_of
 
-SCRATCH_ATTEMPTS_MAX = 3  # failures in a row, after which the files may be their cause
+SCRATCH_ATTEMPTS_MAX = 3  # after more failures in a row, the layer's scratch files may be the cause
 SCAN_WAIT_MS_MAX = 10_000
 SCAN_AGE_MS_MAX = 30_000
 
@@ -41,9 +41,9 @@ def created_generation(service: Service) -> int:
     return (service.rollout.generation == service.generation and service.rollout.restart_of) or service.generation
 
 
-def _is_same_container(draft: Draft, one: Task, other: Task) -> bool:
-    created = created_generation(draft.get(Service, one.service_id) or Service())
-    return min(one.generation, created) == min(other.generation, created)
+def _is_same_container(draft: Draft, first: Task, second: Task) -> bool:
+    created = created_generation(draft.get(Service, first.service_id) or Service())
+    return min(first.generation, created) == min(second.generation, created)
 
 
 def is_worth_keeping(status: TaskStatus, attempt: int) -> bool:
@@ -54,12 +54,13 @@ def is_worth_keeping(status: TaskStatus, attempt: int) -> bool:
 
 
 def waits_for_scan(draft: Draft, task: Task) -> bool:
-    """Asks the host whether a task that is about to be replaced has data, and returns whether that is still open."""
+    """Asks the host whether a task that is about to be replaced has data. Returns whether the answer is pending."""
     if ended(task) or not task.status.up_unix_ms:
         return False
     is_recent = 0 <= draft.now_unix_ms - task.scan_asked_unix_ms < SCAN_AGE_MS_MAX
     if not is_recent and feature_level_of(draft.store) >= LAYER_LEVEL:
-        (task := draft.edit(task)).scan_asked_unix_ms = draft.now_unix_ms
+        task = draft.edit(task)
+        task.scan_asked_unix_ms = draft.now_unix_ms
     return _is_being_scanned(draft, task)
 
 
@@ -81,11 +82,11 @@ def layer_owner(draft: Draft, task: Task, image_digest: str) -> Task | None:
         # Its start may have derived files from the mounted ones.
         return is_worth_keeping(other.status, task.attempt) and _mounted_files(other) == _mounted_files(task)
 
-    earlier = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(other)]
-    if not earlier or feature_level_of(draft.store) < LAYER_LEVEL:
+    earlier_tasks = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(other)]
+    if not earlier_tasks or feature_level_of(draft.store) < LAYER_LEVEL:
         return None
-    same = (other for other in earlier if _is_same_container(draft, other, task))
-    owners = (other for other in same if other.image_digest == image_digest and may_leave_layer(other))
+    same_container = (other for other in earlier_tasks if _is_same_container(draft, other, task))
+    owners = (other for other in same_container if other.image_digest == image_digest and may_leave_layer(other))
     return max(owners, key=age_key, default=None)
 
 
@@ -108,9 +109,11 @@ def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
     become a volume."""
     if not (owners := [task for task in tasks if gone(task) and task.status.written and not wanted(task)]):
         return
-    working = {task.slot: task for task in tasks if serving(task) or (wanted(task) and done_well(task))}
+    working_tasks = {task.slot: task for task in tasks if serving(task) or (wanted(task) and done_well(task))}
     for owner in owners:
-        if owner.slot in working and not draft.full:
+        if owner.slot in working_tasks and not draft.full:
             edited = draft.edit(owner)
-            edited.layer_left_behind = has_layer_data(owner) and _is_same_container(draft, owner, working[owner.slot])
+            edited.layer_left_behind = has_layer_data(owner) and _is_same_container(
+                draft, owner, working_tasks[owner.slot]
+            )
             edited.status.ClearField("written")

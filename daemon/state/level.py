@@ -23,9 +23,9 @@ def require_level(store: Store, needed: int, what: str) -> None:
 
 def require_build_feature(nodes: Iterable[Node], needed: BuildFeature.ValueType, what: str) -> None:
     """Raises Refused if the build of one of these hosts lacks the feature, which `what` names."""
-    if old := sorted(node.meta.name for node in nodes if needed not in node.description.build_features):
+    if outdated_hosts := sorted(node.meta.name for node in nodes if needed not in node.description.build_features):
         raise Refused(
-            f"fairway on {names_text(old, 'hosts')} is too old for {what}; upgrade it first "
+            f"fairway on {names_text(outdated_hosts, 'hosts')} is too old for {what}; upgrade it first "
             "(`fairway host ls -o wide` shows the versions)",
             Kind.NOT_POSSIBLE,
         )

@@ -18,8 +18,8 @@ from spec.volumes.trash import is_listed
 def find_node(store: Store, text: str) -> objects.Node:
     """Finds a node by name, id or unique id prefix. Raises Refused if none or several match."""
     nodes = store.table(objects.Node)
-    if (named := nodes.get(text) or nodes.unique("name", text)) is not None:
-        return named
+    if (exact_match := nodes.get(text) or nodes.unique("name", text)) is not None:
+        return exact_match
     matches = [node for node in nodes if text and node.meta.id.startswith(text)]
     if len(matches) == 1:
         return matches[0]
@@ -46,11 +46,11 @@ def find_services(store: Store, target: str, app: str = "") -> list[objects.Serv
     """Finds services by NAME, APP/NAME, `container_name` or id. An empty `target` gives all of `app`, or all."""
     wanted_app, slash, name = target.rpartition("/")
     table = caller_view(store).table(objects.Service)
-    only = app or wanted_app
-    services = table.grouped(_app_of, only) if only else list(table)
+    app_filter = app or wanted_app
+    services = table.grouped(_app_of, app_filter) if app_filter else list(table)
     if not target:
         return services
-    found = [
+    matches = [
         service
         for service in services
         if service.meta.id == target or (service.meta.name == name and (not slash or service.app == wanted_app))
@@ -59,35 +59,37 @@ def find_services(store: Store, target: str, app: str = "") -> list[objects.Serv
         for service in services
         if service.spec.container_name == name and name and (not slash or service.app == wanted_app)
     ]
-    if not found:
-        where = f" in app {app!r}" if app else ""
-        hint = did_you_mean(target, _names((s.app, s.meta.name) for s in table if not app or s.app == app))
+    if not matches:
+        app_suffix = f" in app {app!r}" if app else ""
+        hint = did_you_mean(
+            target, _names((service.app, service.meta.name) for service in table if not app or service.app == app)
+        )
         raise Refused(
-            f"there is no service {target!r}{where}{hint}; `fairway service ls` lists them",
+            f"there is no service {target!r}{app_suffix}{hint}; `fairway service ls` lists them",
             Kind.NOT_FOUND,
         )
-    return found
+    return matches
 
 
 def find_service(store: Store, target: str) -> objects.Service:
     """Finds the one service that `target` names. Raises Refused."""
     if not target:
         raise Refused("the name of the service is empty; `fairway service ls` lists the services", Kind.NOT_FOUND)
-    found = find_services(store, target)
-    _require_one_tenant(target, found)
-    require_one_app(target, found)
-    if len(found) > 1:
-        apps = ", ".join(sorted(f"{service.app}/{service.meta.name}" for service in found))
+    matches = find_services(store, target)
+    _require_one_tenant(target, matches)
+    require_one_app(target, matches)
+    if len(matches) > 1:
+        apps = ", ".join(sorted(f"{service.app}/{service.meta.name}" for service in matches))
         raise Refused(f"{target!r} is the name of several services ({apps}); write APP/SERVICE")
-    return found[0]
+    return matches[0]
 
 
 def find_app(store: Store, name: str) -> objects.App:
     """Finds an app by name or id. Raises Refused."""
     apps = caller_view(store).table(objects.App)
-    if found := [app for app in apps if name in (app.meta.name, app.meta.id)]:
-        _require_one_tenant(name, found)
-        return found[0]
+    if matches := [app for app in apps if name in (app.meta.name, app.meta.id)]:
+        _require_one_tenant(name, matches)
+        return matches[0]
     hint = did_you_mean(name, (app.meta.name for app in apps))
     raise Refused(f"there is no app {name!r}{hint}; `fairway ls` lists them", Kind.NOT_FOUND)
 
@@ -101,30 +103,30 @@ def find_tasks(store: Store, target: str) -> list[objects.Task]:
     tasks = list(table)
     if slash:
         tasks = [task for task in tasks if task.app == wanted_app]
-    named = [task for task in tasks if task.meta.name == name]
-    if named:
-        _require_one_tenant(target, named)
-        return sorted(named, key=lambda task: task.meta.created_unix_ms)
-    if heirs := [task for task in tasks if target and task.hostname == target and not ended(task)]:
-        return heirs  # a default host name is the short id of an earlier task
-    starting = [task for task in tasks if len(target) >= 4 and task.meta.id.startswith(target)]
-    if len(starting) == 1:
-        return starting
+    name_matches = [task for task in tasks if task.meta.name == name]
+    if name_matches:
+        _require_one_tenant(target, name_matches)
+        return sorted(name_matches, key=lambda task: task.meta.created_unix_ms)
+    if hostname_matches := [task for task in tasks if target and task.hostname == target and not ended(task)]:
+        return hostname_matches  # a default host name is the short id of an earlier task
+    prefix_matches = [task for task in tasks if len(target) >= 4 and task.meta.id.startswith(target)]
+    if len(prefix_matches) == 1:
+        return prefix_matches
     try:
         services = find_services(store, target)
     except Refused:
-        known = {
+        known_names = {
             (task.app, name)
             for task in caller_view(store).table(objects.Task)
             for name in (task.meta.name, task.service)
         }
         apps = [app.meta.name for app in caller_view(store).table(objects.App)]
         if target in apps:
-            parts = sorted(f"{app}/{name}" for app, name in known if app == target and "." not in name)
+            service_names = sorted(f"{app}/{name}" for app, name in known_names if app == target and "." not in name)
             raise Refused(
-                f"{target!r} is an app; name one of its services: {', '.join(parts)}", Kind.NOT_FOUND
+                f"{target!r} is an app; name one of its services: {', '.join(service_names)}", Kind.NOT_FOUND
             ) from None
-        hint = did_you_mean(target, [*_names(known), *apps])
+        hint = did_you_mean(target, [*_names(known_names), *apps])
         raise Refused(
             f"there is no task or service {target!r}{hint}; `fairway ps` lists them", Kind.NOT_FOUND
         ) from None
@@ -140,8 +142,8 @@ def find_tasks_of_one_app(store: Store, target: str) -> list[objects.Task]:
     return tasks
 
 
-def require_one_app(name: str, found: Iterable[objects.Service | objects.Task]) -> None:
-    if len(apps := {match.app for match in found}) > 1:
+def require_one_app(name: str, matches: Iterable[objects.Service | objects.Task]) -> None:
+    if len(apps := {match.app for match in matches}) > 1:
         raise Refused(several_apps_text(name, apps))
 
 
@@ -155,20 +157,20 @@ def running_task(store: Store, target: str) -> objects.Task:
     raise Refused(f"no task of {target!r} is running (they are: {states or 'none'})", Kind.NOT_POSSIBLE)
 
 
-def _require_one_tenant(name: str, found: Iterable[objects.App | objects.Service | objects.Task]) -> None:
-    if len(tenants := sorted({match.meta.tenant for match in found})) > 1:
+def _require_one_tenant(name: str, matches: Iterable[objects.App | objects.Service | objects.Task]) -> None:
+    if len(tenants := sorted({match.meta.tenant for match in matches})) > 1:
         raise Refused(f"{name!r} exists in several tenants ({', '.join(tenants)}); choose one with --tenant")
 
 
 def did_you_mean(text: str, names: Iterable[str]) -> str:
     """Returns a " (did you mean ...?)" suffix for a message; empty if no name is close."""
-    near = difflib.get_close_matches(text, sorted(set(names)), n=2, cutoff=0.6)
-    return f" (did you mean {' or '.join(near)}?)" if near else ""
+    suggestions = difflib.get_close_matches(text, sorted(set(names)), n=2, cutoff=0.6)
+    return f" (did you mean {' or '.join(suggestions)}?)" if suggestions else ""
 
 
-def _names(known: Iterable[tuple[str, str]]) -> Iterable[str]:
+def _names(pairs: Iterable[tuple[str, str]]) -> Iterable[str]:
     """Yields NAME and APP/NAME for each (app, name)."""
-    for app, name in known:
+    for app, name in pairs:
         yield name
         yield f"{app}/{name}"
 
@@ -176,16 +178,16 @@ def _names(known: Iterable[tuple[str, str]]) -> Iterable[str]:
 def find_policy(store: Store, text: str) -> objects.Policy:
     """Finds a policy by name, TENANT/NAME or id. Raises Refused."""
     tenant, slash, name = text.rpartition("/")
-    found = [
+    matches = [
         policy
         for policy in caller_view(store).table(objects.Policy)
         if policy.meta.id == text or (policy.meta.name == name and (not slash or policy.meta.tenant == tenant))
     ]
-    if len(found) > 1:
-        names = ", ".join(sorted(f"{policy.meta.tenant}/{policy.meta.name}" for policy in found))
+    if len(matches) > 1:
+        names = ", ".join(sorted(f"{policy.meta.tenant}/{policy.meta.name}" for policy in matches))
         raise Refused(f"{text!r} is the name of several policies ({names}); write TENANT/NAME")
-    if found:
-        return found[0]
+    if matches:
+        return matches[0]
     services = list(caller_view(store).table(objects.Service))
     if any(text == f"{service.app}/{service.meta.name}" and service.spec.HasField("policy") for service in services):
         raise Refused(
@@ -197,14 +199,14 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
     """Finds a volume by id, APP/NAME or external name or, unless `exact`, by a unique NAME. Raises Refused."""
     volumes = [(full_name(volume), volume) for volume in caller_view(store).table(objects.Volume) if is_listed(volume)]
-    for means in (
+    for rule in (
         lambda name, volume: text in (name, volume.meta.id),
         lambda _, volume: text == (volume.shared_name or f"{volume.app}_{volume.meta.name}"),
         lambda _, volume: text == volume.meta.name and not exact,
     ):
-        found = [(name, volume) for name, volume in volumes if means(name, volume)]  # type: ignore[no-untyped-call]
-        if len(found) > 1:
-            raise Refused(f"{text!r} may be volume {' or '.join(sorted(name for name, _ in found)[:5])}; name one")
-        if found:
-            return found[0][1]
+        matches = [(name, volume) for name, volume in volumes if rule(name, volume)]  # type: ignore[no-untyped-call]
+        if len(matches) > 1:
+            raise Refused(f"{text!r} may be volume {' or '.join(sorted(name for name, _ in matches)[:5])}; name one")
+        if matches:
+            return matches[0][1]
     raise Refused(f"there is no volume {text!r}{did_you_mean(text, (name for name, _ in volumes))}", Kind.NOT_FOUND)

@@ -15,7 +15,7 @@ from daemon.state.tasks import assigned, end_reason, ended, serving
 from proto import objects_pb2 as objects
 from spec.formatting import duration_text
 
-READY_MS_MAX = 300_000  # after which a move is given up
+READY_MS_MAX = 300_000  # a move is given up if its new task is not ready in this time
 GIVEN_UP_MAX = 100
 
 
@@ -41,21 +41,21 @@ def abandon_failed_move(draft: Draft, newest: objects.Task, older: Sequence[obje
     """Stops a moving task that cannot take over while an older one serves, and returns whether it did."""
     if not is_move(newest) or serving(newest) or not any(serving(task) for task in older):
         return False
-    late_unix_ms = newest.meta.created_unix_ms + READY_MS_MAX
+    deadline_unix_ms = newest.meta.created_unix_ms + READY_MS_MAX
     if ended(newest):
-        why = end_reason(newest)
+        reason = end_reason(newest)
     elif not assigned(newest) and newest.status.message:
-        why = newest.status.message
-    elif late_unix_ms <= draft.now_unix_ms:
-        why = f"it was not ready within {duration_text(READY_MS_MAX)}"
+        reason = newest.status.message
+    elif deadline_unix_ms <= draft.now_unix_ms:
+        reason = f"it was not ready within {duration_text(READY_MS_MAX)}"
     else:
-        draft.wake_at(late_unix_ms)
+        draft.wake_at(deadline_unix_ms)
         return False
-    stop_task(draft, newest, f"it does not move: {why}")
+    stop_task(draft, newest, f"it does not move: {reason}")
     for cluster in draft.store.table(objects.Cluster):
-        known = draft.edit(cluster).rebalancing.given_up
-        kept = [other for other in known if other.service_id != newest.service_id][-GIVEN_UP_MAX + 1 :]
-        del known[:]
-        known.extend(kept)
-        known.add(service_id=newest.service_id, unix_ms=draft.now_unix_ms)
+        failed_moves = draft.edit(cluster).rebalancing.given_up
+        other_failures = [other for other in failed_moves if other.service_id != newest.service_id][-GIVEN_UP_MAX + 1 :]
+        del failed_moves[:]
+        failed_moves.extend(other_failures)
+        failed_moves.add(service_id=newest.service_id, unix_ms=draft.now_unix_ms)
     return True

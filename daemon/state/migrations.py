@@ -13,7 +13,7 @@ from daemon.state.transitions import is_leaving
 from proto.objects_pb2 import HEALTH_HEALTHY, TASK_STATE_RUNNING, RestartPolicy, Service, Task
 from raft.store import Store
 
-START_MS_MAX = 30_000  # without progress; a task that cannot start holds up nothing
+START_MS_MAX = 30_000  # the longest wait for a task without progress; one that cannot start must hold up nothing
 CANCELLED = "an operator has cancelled it"
 
 
@@ -68,6 +68,7 @@ def is_migrating(draft: Draft, task: Task) -> bool:
 
 
 def migrations_at_work(draft: Draft, tenant: str, app: str) -> Iterator[tuple[Service, Task]]:
+    """Yields the unfinished migration tasks of an app, each with its service."""
     for service in sorted(draft.store.table(Service).grouped(_app_if_finite, (tenant, app)), key=_name):
         if service.migration_generation or is_migration(draft.store, service):
             tasks = sorted(draft.tasks_of(service.meta.id), key=age_key)
@@ -87,7 +88,7 @@ def earlier_migration(draft: Draft, service: Service) -> Task | None:
 
 
 def dependent_migration(draft: Draft, service: Service) -> Task | None:
-    """Returns a migration at work that depends on this service, as on its database."""
+    """Returns the task of a running migration that depends on this service, such as its database."""
     for _, task in migrations_at_work(draft, service.meta.tenant, service.app):
         services = draft.store.table(Service).by("app", (service.meta.tenant, service.app))
         needs = needs_of([(task.service, spec_of(task)), *((other.meta.name, other.spec) for other in services)])
@@ -97,7 +98,7 @@ def dependent_migration(draft: Draft, service: Service) -> Task | None:
 
 
 def may_be_step(task: Task) -> bool:
-    """Returns whether a task that is no job may run to its end: it is never restarted, and nothing says it serves."""
+    """Returns whether a non-job task may be a one-off step: it never restarts, and shows no sign of serving."""
     spec = spec_of(task)
     serves = spec.ports or spec.http.port or task.status.listens or task.status.health == HEALTH_HEALTHY
     return spec.restart.condition == RestartPolicy.CONDITION_NONE and not (serves or is_job(spec))

@@ -29,30 +29,34 @@ from spec.tenants import port_range
 
 class PortGrants:
     def __init__(self, store: Store, tenant: str) -> None:
-        own = isolated_tenant(store, tenant)
-        others = other_isolated_tenants(store, tenant)
+        isolated = isolated_tenant(store, tenant)
+        other_tenants = other_isolated_tenants(store, tenant)
         self._tenant = tenant
-        self._granted = None if own is None else [port_range(port_text) for port_text in own.port_ranges]
-        self._foreign = [port_range(port_text) for other in others for port_text in other.port_ranges]
-        self._of_cluster = _cluster_ports(store) if own is not None else set()
-        self._of_routes = INGRESS_PORTS if own is not None or any(other.domains for other in others) else ()
+        self._granted_ranges = (
+            None if isolated is None else [port_range(port_text) for port_text in isolated.port_ranges]
+        )
+        self._foreign_ranges = [port_range(port_text) for other in other_tenants for port_text in other.port_ranges]
+        self._system_ports = _cluster_ports(store) if isolated is not None else set()
+        self._route_ports = (
+            INGRESS_PORTS if isolated is not None or any(other.domains for other in other_tenants) else ()
+        )
 
     def problem(self, protocol: str, number: int) -> str:
         """Returns why the tenant may not publish the port; empty if it may."""
-        if (protocol, number) in self._of_routes:
+        if (protocol, number) in self._route_ports:
             return "it is reserved for routes; give the service a route instead (x-fairway.http)"
-        if (protocol, number) in self._of_cluster:
+        if (protocol, number) in self._system_ports:
             return "the cluster itself uses it"
-        if any(number in ports for ports in self._foreign):
+        if any(number in ports for ports in self._foreign_ranges):
             return "it belongs to another tenant"
-        if self._granted is not None and not any(number in ports for ports in self._granted):
+        if self._granted_ranges is not None and not any(number in ports for ports in self._granted_ranges):
             return f"it is not a port of tenant {self._tenant}; {grant_hint(self._tenant, 'port-range', number)}"
         return ""
 
     def choices(self, port: objects.PortSpec) -> list[range]:
         """Returns the ranges to choose a published port from: the file's, or else all that the tenant is granted."""
-        if self._granted and (port.published, port.published_last) == ANY_PORT:
-            return self._granted
+        if self._granted_ranges and (port.published, port.published_last) == ANY_PORT:
+            return self._granted_ranges
         return [range(port.published, min(port.published_last, 65_535) + 1)]
 
     def allowed(self, protocol: str, numbers: Iterable[Iterable[int]]) -> Iterable[int]:
@@ -73,17 +77,19 @@ def _cluster_ports(store: Store) -> set[tuple[str, int]]:
 
 def check_address_grants(store: Store, tenant: str, specs: Mapping[str, objects.ServiceSpec]) -> None:
     """Raises Refused if the tenant may not use a floating address in `specs`, which are keyed by service name."""
-    wanted = [(name, ipaddress.ip_address(text)) for name in sorted(specs) for text in specs[name].floating_addresses]
-    if not wanted:
+    requested_addresses = [
+        (name, ipaddress.ip_address(text)) for name in sorted(specs) for text in specs[name].floating_addresses
+    ]
+    if not requested_addresses:
         return
-    own = isolated_tenant(store, tenant)
-    foreign = [cidr for other in other_isolated_tenants(store, tenant) for cidr in other.addresses]
-    others = (service for service in unfiltered(store).table(objects.Service) if service.meta.tenant != tenant)
-    foreign += [text for other in others for text in other.spec.floating_addresses]
-    for name, address in wanted:
+    isolated = isolated_tenant(store, tenant)
+    foreign_cidrs = [cidr for other in other_isolated_tenants(store, tenant) for cidr in other.addresses]
+    other_services = (service for service in unfiltered(store).table(objects.Service) if service.meta.tenant != tenant)
+    foreign_cidrs += [text for other in other_services for text in other.spec.floating_addresses]
+    for name, address in requested_addresses:
         refusal = f"service {name} cannot have the floating address {address}"
-        if any(address in ipaddress.ip_network(cidr) for cidr in foreign):
+        if any(address in ipaddress.ip_network(cidr) for cidr in foreign_cidrs):
             raise Refused(f"{refusal}: it belongs to another tenant", Kind.CONFLICT)
-        if own is not None and not any(address in ipaddress.ip_network(cidr) for cidr in own.addresses):
+        if isolated is not None and not any(address in ipaddress.ip_network(cidr) for cidr in isolated.addresses):
             hint = grant_hint(tenant, "address", address)
             raise Refused(f"{refusal}: it is not an address of tenant {tenant}; {hint}", Kind.DENIED)

@@ -1,5 +1,4 @@
-"""Describes why hosts refuse a task, as messages for people and as data for planners. Pure; uses no scheduler
-arrays."""
+"""Describes why hosts refuse a task, as messages for users and as data for planners. Pure; needs no scheduler."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ DELEGATED_SCOPE = objects.PERMISSION_SCOPE_DELEGATED
 PATHS = (MOUNT, DEVICE)  # kinds whose value is a path
 WITH_VALUE = (*PATHS, CAPABILITY, LOG_RECEIVER, ADDRESS)
 LIMITED = (CAPABILITY, UNCONFINED, LOG_RECEIVER)  # allowed by default, until an operator restricts them
-# As `fairway allow` calls them.
+# The name of each kind in `fairway allow`.
 KIND_NAMES: dict[Permission.Kind.ValueType, str] = {
     MOUNT: "mount",
     DEVICE: "device",
@@ -78,7 +78,7 @@ class Requester:
 
     @classmethod
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Requester:
-        """Returns the asker for any caller's deploy. daemon/access/privileged_services.py is stricter with
+        """Returns the requester for any caller's deploy. daemon/access/privileged_services.py is stricter with
         non-admins."""
         strictness = Strictness(store)
         tenant = tenant or DEFAULT_TENANT
@@ -102,8 +102,8 @@ class HostAccess:
 
     kind: Permission.Kind.ValueType
     value: str = ""
-    writable: bool = False  # of a mount
-    why: str = field(default="", compare=False)  # where the service does not name it: "by joining db"
+    writable: bool = False  # only for a mount
+    why: str = field(default="", compare=False)  # the cause of an indirect access, such as "by joining db"
     ceiling: str = field(default="", compare=False)  # the option of `fairway tenant update` that allows it too
 
     @property
@@ -132,7 +132,7 @@ class HostAccess:
         if self.kind in PATHS:
             parts.append(shlex.quote(self.value))
             parts += ["--read-only"] if self.kind == MOUNT and not self.writable else []
-            parts += ["--app", requester.app]  # whose services often share one
+            parts += ["--app", requester.app]  # an app's services often share a path
         elif self.kind in WITH_VALUE:
             parts += [shlex.quote(self.value), "--app", target]
         else:
@@ -142,17 +142,21 @@ class HostAccess:
         return " ".join([*parts, *(["--host", node] if node else [])])
 
 
-def covers(one: HostAccess, other: HostAccess) -> bool:
-    """Returns whether a permission for the mount `one` also allows the mount `other`."""
-    return one.kind == other.kind == MOUNT and is_below(other.value, one.value) and one.writable >= other.writable
+def covers(granted: HostAccess, requested: HostAccess) -> bool:
+    """Returns whether a permission for the mount `granted` also allows the mount `requested`."""
+    return (
+        granted.kind == requested.kind == MOUNT
+        and is_below(requested.value, granted.value)
+        and granted.writable >= requested.writable
+    )
 
 
 def required_access(spec: objects.ContainerSpec) -> tuple[HostAccess, ...]:
     """Returns the host access that a container needs, without duplicates, in the order shown to users."""
-    return tuple(dict.fromkeys(_asks(spec)))
+    return tuple(dict.fromkeys(_iter_required_access(spec)))
 
 
-def _asks(spec: objects.ContainerSpec) -> Iterator[HostAccess]:
+def _iter_required_access(spec: objects.ContainerSpec) -> Iterator[HostAccess]:
     for mount in spec.mounts:
         if mount.kind == objects.Mount.KIND_BIND and not (is_harmless(mount.source) or is_docker_socket(mount.source)):
             yield HostAccess(MOUNT, clean_path(mount.source), not mount.read_only)
@@ -171,12 +175,12 @@ def _asks(spec: objects.ContainerSpec) -> Iterator[HostAccess]:
             yield HostAccess(UNCONFINED)
     for value in log_receivers.host_resources(spec.logging):
         yield HostAccess(LOG_RECEIVER, value)
-    for kind, wanted in (
+    for kind, is_requested in (
         (HOST_NETWORK, spec.host_network),
         (HOST_PROCESSES, spec.host_processes or spec.host_cgroups),
         (HOST_IPC, spec.host_ipc),
     ):
-        if wanted:
+        if is_requested:
             yield HostAccess(kind)
 
 
@@ -214,25 +218,30 @@ def confines(cluster: objects.Cluster) -> bool:
 
 
 def denied_access(
-    asked: Iterable[HostAccess],
+    requested: Iterable[HostAccess],
     requester: Requester,
     node_id: str,
-    own: objects.HostPermissions | None,
+    host_permissions: objects.HostPermissions | None,
     permissions: Iterable[Permission],
 ) -> list[HostAccess]:
-    """Returns the items of `asked` that a host does not allow. `own` is what its configuration allows; if None, the
-    host has not reported that, and is left to check for itself whatever it could allow."""
-    here = [permission for permission in permissions if applies(permission, requester, node_id)]
-    own = own if requester.scope == ANY_SCOPE else objects.HostPermissions()
-    return [access for access in asked if not _is_allowed(access, own, here, requester.is_strict)]
+    """Returns the items of `requested` that a host does not allow.
+
+    `host_permissions` is what the host's configuration allows. If it is None, the host has not reported that, and is
+    left to check for itself whatever its configuration could allow.
+    """
+    applicable = [permission for permission in permissions if applies(permission, requester, node_id)]
+    host_permissions = host_permissions if requester.scope == ANY_SCOPE else objects.HostPermissions()
+    return [
+        access for access in requested if not _is_allowed(access, host_permissions, applicable, requester.is_strict)
+    ]
 
 
 def denied_on_node(
-    node: objects.Node, asked: Iterable[HostAccess], requester: Requester, permissions: Iterable[Permission]
+    node: objects.Node, requested: Iterable[HostAccess], requester: Requester, permissions: Iterable[Permission]
 ) -> list[HostAccess]:
     """Calls `denied_access` with the permissions that the host has reported."""
-    own = node.description.permissions if node.description.HasField("permissions") else None
-    return denied_access(asked, requester, node.meta.id, own, permissions)
+    host_permissions = node.description.permissions if node.description.HasField("permissions") else None
+    return denied_access(requested, requester, node.meta.id, host_permissions, permissions)
 
 
 def applies(permission: Permission, requester: Requester, node_id: str) -> bool:
@@ -254,9 +263,9 @@ def scope_on(
     tenant = task.meta.tenant
     if tenant not in strictness and not any(permission.delegated for permission in permissions):
         return ANY_SCOPE
-    asked = required_and_optional_access(spec_of(task).container)
+    requested = required_and_optional_access(spec_of(task).container)
     delegated = replace(Requester.of(task), scope=DELEGATED_SCOPE)
-    if (asked or tenant in strictness) and not denied_access(asked, delegated, node_id, None, permissions):
+    if (requested or tenant in strictness) and not denied_access(requested, delegated, node_id, None, permissions):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
 
@@ -272,17 +281,21 @@ def required_and_optional_access(spec: objects.ContainerSpec) -> tuple[HostAcces
     return (*required_access(spec), *sockets)
 
 
-def _is_allowed(access: HostAccess, own: objects.HostPermissions | None, here: list[Permission], strict: bool) -> bool:
-    same = [permission for permission in here if permission.kind == access.kind]
-    if access.kind in LIMITED and not strict and not any(permission.limit for permission in same):
+def _is_allowed(
+    access: HostAccess, host_permissions: objects.HostPermissions | None, permissions: list[Permission], strict: bool
+) -> bool:
+    same_kind = [permission for permission in permissions if permission.kind == access.kind]
+    if access.kind in LIMITED and not strict and not any(permission.limit for permission in same_kind):
         return True
-    if any(not permission.limit and _covers(permission, access) for permission in same):
+    if any(not permission.limit and _covers(permission, access) for permission in same_kind):
         return True
-    if own is None:
+    if host_permissions is None:
         return access.kind in (*PATHS, HOST_NETWORK)
     if access.kind == HOST_NETWORK:
-        return own.host_network
-    paths = own.mounts if access.kind == MOUNT else own.devices if access.kind == DEVICE else ()
+        return host_permissions.host_network
+    paths = (
+        host_permissions.mounts if access.kind == MOUNT else host_permissions.devices if access.kind == DEVICE else ()
+    )
     return any(is_below(access.value, path) for path in paths)
 
 

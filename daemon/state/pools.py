@@ -25,11 +25,11 @@ class Pools:
         self, volumes: Iterable[Volume], granted: Mapping[str, Collection[str]] | None = None, rehearsal: bool = False
     ) -> None:
         """Counts the reservations. `granted` maps each isolated tenant to its pools besides the default one."""
-        self._granted = granted or {}
+        self._granted_pools = granted or {}
         self._rehearsal = rehearsal
-        self._bytes: Counter[Place] = Counter()
+        self._reserved_bytes: Counter[Place] = Counter()
         self._counts: Counter[Place] = Counter()
-        self._left: set[tuple[str, str]] = set()  # node id, volume id: data that the host has yet to set aside
+        self._stale_data: set[tuple[str, str]] = set()  # (node id, volume id) of data not yet set aside
         self._evictable_bytes: Counter[Place] = Counter()
         for volume in volumes:
             if is_evictable(volume):
@@ -41,16 +41,18 @@ class Pools:
 
     def take(self, node_id: str, pool: str, volume: Volume, count: int = 1) -> None:
         place = node_id, pool or f"{CSI}/{volume.storage.plugin}"
-        self._bytes[place] += count * volume.storage.size_bytes
+        self._reserved_bytes[place] += count * volume.storage.size_bytes
         self._counts[place] += count
         if in_trash(volume) and not volume.created:
-            self._left.add((node_id, volume.source.volume_id))
+            self._stale_data.add((node_id, volume.source.volume_id))
 
     def left_bytes(self, node_id: str, pool: Pool) -> int:
         if pool.device:
             return 0 if self._counts[node_id, pool.name] else pool.size_bytes
         place = node_id, pool.name
-        return max(min(pool.size_bytes - self._bytes[place], pool.free_bytes + self._evictable_bytes[place]), 0)
+        return max(
+            min(pool.size_bytes - self._reserved_bytes[place], pool.free_bytes + self._evictable_bytes[place]), 0
+        )
 
     def refusal(self, node: Node, volumes: Iterable[Volume]) -> Refusal | None:
         """Returns why the host cannot take all these volumes; None if it can."""
@@ -77,81 +79,93 @@ class Pools:
 
     def choose(self, node: Node, volume: Volume) -> str | Refusal:
         """Returns the pool for the volume (empty for a driver without pools), or why the host has none."""
-        asked = volume.storage
-        has = node.description.storage
+        storage = volume.storage
+        host_storage = node.description.storage
         node_id = node.meta.id
         copy = copy_on(volume, node_id)
-        if (copy is not None and copy.discard) or (node_id, volume.meta.id) in self._left:
-            return _has(f"old data of volume {volume.meta.name} to clear away", "wait for {host}")
+        if (copy is not None and copy.discard) or (node_id, volume.meta.id) in self._stale_data:
+            return _has_refusal(f"old data of volume {volume.meta.name} to clear away", "wait for {host}")
         if copy is not None:
-            if not any(pool.name == copy.pool and not pool.problem for pool in has.pools):
-                return _has(f"a pool {copy.pool} that fails", "look at the disk of {host}")
+            if not any(pool.name == copy.pool and not pool.problem for pool in host_storage.pools):
+                return _has_refusal(f"a pool {copy.pool} that fails", "look at the disk of {host}")
             return copy.pool
-        if node_id != volume.node_id and (why := host_refusal(node, volume.meta.tenant)):
-            return pool_refusal(why)
-        if asked.driver == MEMORY:
+        if node_id != volume.node_id and (reason := host_refusal(node, volume.meta.tenant)):
+            return pool_refusal(reason)
+        if storage.driver == MEMORY:
             return ""
-        if asked.driver == CSI:
+        if storage.driver == CSI:
             return self._csi_refusal(node, volume) or ""
-        if asked.driver == IMAGE and asked.file_system not in has.file_systems:
-            return _has(f"no mkfs.{asked.file_system} or no loop devices", "install it on {host}")
-        if is_tracked(asked) and has.lacks_tracing:
-            return _has(NO_TRACING, "choose `filesystem: btrfs`, or boot {host} with another kernel")
-        fitting = [pool for pool in has.pools if _fits(pool, asked)]
-        if not fitting:
+        if storage.driver == IMAGE and storage.file_system not in host_storage.file_systems:
+            return _has_refusal(f"no mkfs.{storage.file_system} or no loop devices", "install it on {host}")
+        if is_tracked(storage) and host_storage.lacks_tracing:
+            return _has_refusal(NO_TRACING, "choose `filesystem: btrfs`, or boot {host} with another kernel")
+        matching_pools = [pool for pool in host_storage.pools if _fits(pool, storage)]
+        if not matching_pools:
             remedy = "add one to storage.pools in {host}'s fairwayd.toml"
-            if needs_reflinks(asked):
+            if needs_reflinks(storage):
                 remedy = f"choose `filesystem: btrfs` or `ext4`, whose copies work on any pool, or {remedy}"
-            return _has(f"no working {_message(asked)}", remedy)
-        if (granted := self._granted.get(volume.meta.tenant)) is not None:
-            fitting = [pool for pool in fitting if pool.name == DEFAULT_POOL or pool.name in granted]
-        if not fitting:
+            return _has_refusal(f"no working {_format_pool(storage)}", remedy)
+        if (granted_pools := self._granted_pools.get(volume.meta.tenant)) is not None:
+            matching_pools = [
+                pool for pool in matching_pools if pool.name == DEFAULT_POOL or pool.name in granted_pools
+            ]
+        if not matching_pools:
             remedy = f"`fairway tenant update {volume.meta.tenant} --pool NAME`"
-            return _has(f"no {_message(asked)} that tenant {volume.meta.tenant} may use", remedy)
-        roomy = [pool for pool in fitting if self.left_bytes(node_id, pool) >= max(asked.size_bytes, 1)]
-        if not roomy:
-            room = bytes_text(asked.size_bytes) if asked.size_bytes else "room"
-            return _has(f"no {_message(asked)} with {room} left", "remove volumes from {host}, or add a disk")
-        return (min if asked.driver == BLOCK else max)(roomy, key=lambda pool: self.left_bytes(node_id, pool)).name
+            return _has_refusal(f"no {_format_pool(storage)} that tenant {volume.meta.tenant} may use", remedy)
+        large_enough = [pool for pool in matching_pools if self.left_bytes(node_id, pool) >= max(storage.size_bytes, 1)]
+        if not large_enough:
+            room = bytes_text(storage.size_bytes) if storage.size_bytes else "room"
+            return _has_refusal(
+                f"no {_format_pool(storage)} with {room} left", "remove volumes from {host}, or add a disk"
+            )
+        return (min if storage.driver == BLOCK else max)(
+            large_enough, key=lambda pool: self.left_bytes(node_id, pool)
+        ).name
 
     def _csi_refusal(self, node: Node, volume: Volume) -> Refusal | None:
-        if self._rehearsal:  # the disk is the original's, and attaching it would detach it there
-            return _has("no CSI volumes in a rehearsal", f"`{END_COMMAND}`, if the original is off")
+        if self._rehearsal:  # the disk belongs to the original cluster, and attaching it would detach it there
+            return _has_refusal("no CSI volumes in a rehearsal", f"`{END_COMMAND}`, if the original is off")
         name = volume.storage.plugin
         plugin = next((plugin for plugin in node.description.storage.plugins if plugin.name == name), None)
         if plugin is None:
-            return _has(f"no CSI driver {name}", "start it on {host}, and name it in storage.csi of fairwayd.toml")
-        places = volume.csi.reachable_from
-        if places and not any(dict(place.segments).items() <= dict(plugin.topology).items() for place in places):
-            return _has(f"no access to volume {volume.meta.name}, by its topology", "use a host in the volume's zone")
+            return _has_refusal(
+                f"no CSI driver {name}", "start it on {host}, and name it in storage.csi of fairwayd.toml"
+            )
+        topologies = volume.csi.reachable_from
+        if topologies and not any(
+            dict(topology.segments).items() <= dict(plugin.topology).items() for topology in topologies
+        ):
+            return _has_refusal(
+                f"no access to volume {volume.meta.name}, by its topology", "use a host in the volume's zone"
+            )
         if 0 < plugin.volumes_max <= self._counts[node.meta.id, f"{CSI}/{name}"]:
-            return _has(f"as many volumes as {name} allows", "move volumes away from {host}")
+            return _has_refusal(f"as many volumes as {name} allows", "move volumes away from {host}")
         return None
 
 
-def needs_reflinks(asked: Storage) -> bool:
-    return bool(asked.copies) and asked.file_system == XFS
+def needs_reflinks(storage: Storage) -> bool:
+    return bool(storage.copies) and storage.file_system == XFS
 
 
-def _pool_name(asked: Storage) -> str:
-    return asked.pool or ("" if asked.classes or asked.driver == BLOCK else DEFAULT_POOL)
+def _pool_name(storage: Storage) -> str:
+    return storage.pool or ("" if storage.classes or storage.driver == BLOCK else DEFAULT_POOL)
 
 
-def _fits(pool: Pool, asked: Storage) -> bool:
-    if pool.problem or pool.device != (asked.driver == BLOCK) or (needs_reflinks(asked) and not pool.reflinks):
+def _fits(pool: Pool, storage: Storage) -> bool:
+    if pool.problem or pool.device != (storage.driver == BLOCK) or (needs_reflinks(storage) and not pool.reflinks):
         return False
-    return _pool_name(asked) in ("", pool.name) and {*asked.classes} <= {*pool.classes}
+    return _pool_name(storage) in ("", pool.name) and {*storage.classes} <= {*pool.classes}
 
 
-def _message(asked: Storage) -> str:
+def _format_pool(storage: Storage) -> str:
     parts = [
-        "device" if asked.driver == BLOCK else "pool",
-        _pool_name(asked),
-        f"of class {', '.join(asked.classes)}" if asked.classes else "",
-        "on xfs or btrfs (which copies of xfs need)" if needs_reflinks(asked) else "",
+        "device" if storage.driver == BLOCK else "pool",
+        _pool_name(storage),
+        f"of class {', '.join(storage.classes)}" if storage.classes else "",
+        "on xfs or btrfs (which copies of xfs need)" if needs_reflinks(storage) else "",
     ]
     return " ".join(filter(None, parts))
 
 
-def _has(reason: str, remedy: str) -> Refusal:
+def _has_refusal(reason: str, remedy: str) -> Refusal:
     return Refusal(reason, f"has {reason}", f"have {reason}", remedy)

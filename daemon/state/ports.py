@@ -54,8 +54,8 @@ class PortLeases:
         self._services.append(service)
         for port in service.spec.ports:
             if port.published:
-                straight_to = service.meta.id if port.mode == objects.PortSpec.MODE_HOST else ""
-                lease = PortLease(host_port(port), straight_to)
+                host_mode_service_id = service.meta.id if port.mode == objects.PortSpec.MODE_HOST else ""
+                lease = PortLease(host_port(port), host_mode_service_id)
                 self._wanted[lease.name] = (service, lease)
 
     def settle(self, changes: Changes, leaving: Set[str]) -> None:
@@ -66,10 +66,10 @@ class PortLeases:
         """
         deployed = {service.meta.id for service in self._services}
         table = self._store.table(objects.Lease)
-        held = self._held_by_others(deployed, leaving) if self._wanted else {}
+        other_leases = self._held_by_others(deployed, leaving) if self._wanted else {}
         self._check_grants(deployed)
         for name, (service, wanted) in sorted(self._wanted.items()):
-            for holder_id, other in held.get(wanted.port[:2], ()):
+            for holder_id, other in other_leases.get(wanted.port[:2], ()):
                 both_host = wanted.service_id and other.service_id
                 if not both_host and clash(wanted.port, other.port):
                     raise self._port_taken_refusal(service, wanted.port, holder_id)
@@ -79,9 +79,9 @@ class PortLeases:
                 assert lease is not None  # a port is wanted once per deploy, and nobody holds it
                 changes.create(lease)
             elif before.holder_id != service.meta.id:
-                passed = deepcopy(before)
-                passed.holder_id = service.meta.id
-                changes.update(passed)
+                transferred = deepcopy(before)
+                transferred.holder_id = service.meta.id
+                changes.update(transferred)
         released = set()
         for service in self._services:
             for lease in leases_held_by(self._store, service.meta.id):
@@ -90,8 +90,10 @@ class PortLeases:
                     released.add(lease.meta.name)
         tenant = self._services[0].meta.tenant if self._services else ""
         if quota_of(self._store, tenant).HasField("published_ports"):
-            published = ports_of_tenant(self._store, tenant)
-            check_ports(self._store, tenant, len(published), len((published | self._wanted.keys()) - released))
+            published_ports = ports_of_tenant(self._store, tenant)
+            check_ports(
+                self._store, tenant, len(published_ports), len((published_ports | self._wanted.keys()) - released)
+            )
 
     def _check_grants(self, deployed: Set[str]) -> None:
         """Checks only new ports against the grants: a later grant to others must not block an app's next deploy."""
@@ -109,23 +111,23 @@ class PortLeases:
         self, deployed: Set[str], leaving: Set[str]
     ) -> dict[tuple[str, int], list[tuple[str, PortLease]]]:
         """Returns (holder, lease) for the services that this deploy leaves alone, by protocol and number."""
-        wanted = {lease.port[:2] for _, lease in self._wanted.values()}
-        held: dict[tuple[str, int], list[tuple[str, PortLease]]] = {}
+        wanted_ports = {lease.port[:2] for _, lease in self._wanted.values()}
+        other_leases: dict[tuple[str, int], list[tuple[str, PortLease]]] = {}
         for lease in self._store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
             port = port_of_lease(lease.meta.name)
             if (
-                port.port[:2] not in wanted
+                port.port[:2] not in wanted_ports
                 or lease.holder_id in deployed
                 or self._releases_port(lease.holder_id, leaving)
             ):
                 continue
-            held.setdefault(port.port[:2], []).append((lease.holder_id, port))
+            other_leases.setdefault(port.port[:2], []).append((lease.holder_id, port))
         app = self._services[0].meta.tenant, self._services[0].app
         for other in unfiltered(self._store).table(objects.Service).where(in_transition):
-            if (other.meta.tenant, other.app) != app:  # a kept port may have passed its lease on
-                for kept in map(host_port, other.transition.kept_ports):
-                    held.setdefault(kept[:2], []).append((other.meta.id, PortLease(kept, "")))
-        return held
+            if (other.meta.tenant, other.app) != app:  # a port kept during a transition may have lost its lease
+                for kept_port in map(host_port, other.transition.kept_ports):
+                    other_leases.setdefault(kept_port[:2], []).append((other.meta.id, PortLease(kept_port, "")))
+        return other_leases
 
     def _releases_port(self, holder_id: str, leaving: Set[str]) -> bool:
         holder = self._store.get(objects.Service, holder_id)
@@ -146,11 +148,11 @@ class PortLeases:
 
 def settle_vip(store: Store, leases: LeasePool, changes: Changes, service: objects.Service) -> None:
     """Allocates or releases the service's virtual address, as its new spec requires."""
-    wanted = bool(service.spec.networks) and service.spec.endpoint_mode == objects.ENDPOINT_MODE_VIP
-    if wanted and not service.vip:
+    needs_vip = bool(service.spec.networks) and service.spec.endpoint_mode == objects.ENDPOINT_MODE_VIP
+    if needs_vip and not service.vip:
         lease, service.vip = leases.vip(service.meta.id)
         changes.create(lease)
-    elif not wanted and service.vip:
+    elif not needs_vip and service.vip:
         lease_before = store.table(objects.Lease).unique("name", f"vip/{service.vip}")
         if lease_before is not None:
             changes.delete(lease_before)

@@ -27,17 +27,17 @@ SUCCESSOR_MS_MAX = 360_000  # a task that has given the role up waits this long 
 def primaries(store: Store, service_id: str) -> list[objects.Task]:
     """Returns the tasks that claim the role. The claim of a host that is silent, or down only because its daemon is,
     may be outdated, and counts only while there is no fresher one."""
-    claimed = store.table(objects.Task).grouped(_claimed_service, service_id)
+    claimants = store.table(objects.Task).grouped(_claimed_service, service_id)
     nodes = unfiltered(store)
 
-    def on_hosts_in_state(is_meant: Callable[[int], bool]) -> list[objects.Task]:
-        hosts = ((task, nodes.get(objects.Node, task.node_id)) for task in filter(claims_role, claimed))
-        return [task for task, node in hosts if node is not None and is_meant(node.state)]
+    def on_hosts_in_state(is_match: Callable[[int], bool]) -> list[objects.Task]:
+        hosts = ((task, nodes.get(objects.Node, task.node_id)) for task in filter(claims_role, claimants))
+        return [task for task, node in hosts if node is not None and is_match(node.state)]
 
-    unheard = (objects.NODE_STATE_SILENT, objects.NODE_STATE_DOWN)
-    heard = on_hosts_in_state(lambda state: state not in unheard)
-    silent = on_hosts_in_state(lambda state: state == objects.NODE_STATE_SILENT)
-    return heard or silent or [task for task in claimed if task.absence.reachable]
+    unresponsive_states = (objects.NODE_STATE_SILENT, objects.NODE_STATE_DOWN)
+    on_responsive_hosts = on_hosts_in_state(lambda state: state not in unresponsive_states)
+    on_silent_hosts = on_hosts_in_state(lambda state: state == objects.NODE_STATE_SILENT)
+    return on_responsive_hosts or on_silent_hosts or [task for task in claimants if task.absence.reachable]
 
 
 def claims_role(task: objects.Task) -> bool:
@@ -46,15 +46,15 @@ def claims_role(task: objects.Task) -> bool:
 
 def takes_clients(task: objects.Task, claimants: Iterable[objects.Task]) -> bool:
     """Returns whether the service's name leads to the task while it is ready, given the `primaries` of the service."""
-    unrivalled = all(claimant.meta.id == task.meta.id for claimant in claimants)
-    return unrivalled and (task.status.primary or not has_primary_probe(spec_of(task)))
+    has_no_rival = all(claimant.meta.id == task.meta.id for claimant in claimants)
+    return has_no_rival and (task.status.primary or not has_primary_probe(spec_of(task)))
 
 
 def primaries_by_host(store: Store) -> Counter[str]:
     """Counts the primaries of all services by node id."""
     table = store.table(objects.Task)
-    claimed = (task for key in table.group_keys(_claimed_service) for task in table.grouped(_claimed_service, key))
-    return Counter(task.node_id for task in claimed if claims_role(task))
+    claimants = (task for key in table.group_keys(_claimed_service) for task in table.grouped(_claimed_service, key))
+    return Counter(task.node_id for task in claimants if claims_role(task))
 
 
 def why_without_primary(store: Store, service: objects.Service) -> str:
@@ -83,9 +83,11 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
     if task.hand_over_unix_ms:
         waits = not _has_successor(task, others)
     else:
-        staying = (other for other in others if other.slot <= service.spec.replicas)
-        able = (other for other in staying if serving(other) and not (leaves and other.node_id == task.node_id))
-        waits = claims_role(task) and not any(map(claims_role, others)) and any(True for _ in able)
+        remaining_tasks = (other for other in others if other.slot <= service.spec.replicas)
+        successors = (
+            other for other in remaining_tasks if serving(other) and not (leaves and other.node_id == task.node_id)
+        )
+        waits = claims_role(task) and not any(map(claims_role, others)) and any(True for _ in successors)
     if not waits:
         return ""
     name = f"{task.app}/{task.meta.name}"
@@ -111,11 +113,11 @@ def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> s
     if service is None or service.removing or service.stopped or not has_primary_probe(spec_of(task)):
         return ""
     task = draft.get(objects.Task, task.meta.id) or task
-    why = hand_over_wait(service, draft.tasks_of(service.meta.id), task, leaves)
-    if why and not task.hand_over_unix_ms:
+    reason = hand_over_wait(service, draft.tasks_of(service.meta.id), task, leaves)
+    if reason and not task.hand_over_unix_ms:
         draft.edit(task).hand_over_unix_ms = draft.now_unix_ms
         draft.wake_at(draft.now_unix_ms + REQUEST_MS)
-    return why
+    return reason
 
 
 def expire_hand_overs(draft: Draft, tasks: Iterable[objects.Task]) -> None:

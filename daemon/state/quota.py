@@ -45,7 +45,7 @@ _NOUNS = {
     "image_bytes": "of images",
     "store_bytes": "in the cluster's state",
 }
-Key = tuple[str, int, int, int]  # service, slot, run, and of a blue/green change the version
+Key = tuple[str, int, int, int]  # service id, slot, run, and the generation in a blue/green change
 
 
 class Use(NamedTuple):
@@ -82,7 +82,7 @@ class Quotas:
         self._quotas = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.HasField("quota")}
         self._used = {name: (besides or {}).get(name, NOTHING) for name in self._quotas}
         self._slots: dict[Key, Use] = {}
-        self._log: list[tuple[str, Key, Use, Use]] = []  # tenant, slot, and what both were before
+        self._log: list[tuple[str, Key, Use, Use]] = []  # undo log: tenant, slot, and their earlier usage
         if self._quotas:
             for task in tasks:
                 if assigned(task) and not ended(task):
@@ -100,8 +100,8 @@ class Quotas:
         if quota is None:
             return ""
         slot = self._slots.get(_key(task), NOTHING)
-        more = slot.max_with(use_of(task)).minus(slot)
-        return "; ".join(_task_problems(task.meta.tenant, quota, self._used[task.meta.tenant], more))
+        increase = slot.max_with(use_of(task)).minus(slot)
+        return "; ".join(_task_problems(task.meta.tenant, quota, self._used[task.meta.tenant], increase))
 
     def take(self, task: objects.Task) -> None:
         """Counts the task as placed."""
@@ -120,13 +120,14 @@ class Quotas:
         """Rolls back to an earlier `taken_count`."""
         while len(self._log) > taken_count:
             tenant, key, slot, used = self._log.pop()
-            self._slots[key], self._used[tenant] = slot, used
+            self._slots[key] = slot
+            self._used[tenant] = used
 
 
 def use_of(task: objects.Task) -> Use:
     """Returns the usage of one task."""
-    asked = requested_use(spec_of(task).resources)
-    return asked._replace(devices=len(task.devices)) if task.devices else asked
+    requested = requested_use(spec_of(task).resources)
+    return requested._replace(devices=len(task.devices)) if task.devices else requested
 
 
 def requested_use(resources: objects.Resources) -> Use:
@@ -158,12 +159,12 @@ def quota_of(store: Store, tenant: str) -> objects.Quota:
 
 def ports_of_tenant(store: Store, tenant: str) -> set[str]:
     """Returns the lease names of the ports that the tenant's services publish."""
-    found = set()
+    lease_names = set()
     for lease in store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
         holder = store.get(objects.Service, lease.holder_id)
         if holder is not None and holder.meta.tenant == tenant:
-            found.add(lease.meta.name)
-    return found
+            lease_names.add(lease.meta.name)
+    return lease_names
 
 
 def check_ports(store: Store, tenant: str, before: int, after: int) -> None:
@@ -196,10 +197,10 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
     if quota.HasField("volumes") and len(volumes) >= quota.volumes:
         return format_volumes(tenant, quota.volumes, len(volumes), 1)
     services = draft.store.table(objects.Service)
-    own = objects.Volume(meta=objects.Meta(tenant=tenant, name=f"{template.meta.name}.0"), app=template.app)
-    own.storage.CopyFrom(template.storage)
+    new_volume = objects.Volume(meta=objects.Meta(tenant=tenant, name=f"{template.meta.name}.0"), app=template.app)
+    new_volume.storage.CopyFrom(template.storage)
     written = written_bytes(draft.store.table(objects.Tenant).unique("name", tenant))
-    used, after = (written + disk_bytes(volume_list, services) for volume_list in (volumes, [*volumes, own]))
+    used, after = (written + disk_bytes(volume_list, services) for volume_list in (volumes, [*volumes, new_volume]))
     return excess(tenant, quota, "disk_bytes", used, after)
 
 
@@ -213,15 +214,15 @@ def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.S
         for name in named_volumes(service.spec)
     }
     volumes = [*filter(is_named, volumes)]
-    of_slots: Counter[tuple[str, str, str]] = Counter()
+    slot_bytes: Counter[tuple[str, str, str]] = Counter()
     for volume in volumes:
-        of_slots[volume.meta.tenant, volume.app, volume.meta.name.rpartition(".")[0]] += _bytes_of(volume)
+        slot_bytes[volume.meta.tenant, volume.app, volume.meta.name.rpartition(".")[0]] += _bytes_of(volume)
 
-    def counted(volume: objects.Volume) -> int:
+    def counted_bytes(volume: objects.Volume) -> int:
         key = volume.meta.tenant, volume.app, volume.meta.name
-        return max(_bytes_of(volume) - (of_slots[key] if key in templates and not volume.node_id else 0), 0)
+        return max(_bytes_of(volume) - (slot_bytes[key] if key in templates and not volume.node_id else 0), 0)
 
-    return sum(map(counted, volumes))
+    return sum(map(counted_bytes, volumes))
 
 
 def _bytes_of(volume: objects.Volume) -> int:
@@ -264,10 +265,10 @@ def amount_text(name: str, amount: int) -> str:
     return _FIELDS[name].kind.format_value(amount)
 
 
-def _task_problems(tenant: str, quota: objects.Quota, used: Use, more: Use) -> Iterable[str]:
-    """Yields a message for each quota field that adding `more` to `used` would exceed."""
-    amounts = zip(Use._fields, used, more, strict=True)
-    return filter(None, (excess(tenant, quota, name, now, now + added) for name, now, added in amounts))
+def _task_problems(tenant: str, quota: objects.Quota, used: Use, increase: Use) -> Iterable[str]:
+    """Yields a message for each quota field that adding `increase` to `used` would exceed."""
+    amounts = zip(Use._fields, used, increase, strict=True)
+    return filter(None, (excess(tenant, quota, name, current, current + added) for name, current, added in amounts))
 
 
 def _key(task: objects.Task) -> Key:

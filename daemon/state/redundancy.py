@@ -14,16 +14,24 @@ NOT_REDUNDANT = "the cluster no longer survives the loss of a host"
 
 def add_voter_advice(nodes: Iterable[objects.Node]) -> str:
     """Returns how to add a host that may vote: by promoting the most suitable worker, or else by a join."""
-    known = list(nodes)
-    zones = {zone_of(node) for node in known if node.role == objects.NODE_ROLE_VOTER}
+    all_nodes = list(nodes)
+    zones = {zone_of(node) for node in all_nodes if node.role == objects.NODE_ROLE_VOTER}
 
     def drawbacks(node: objects.Node) -> tuple[bool, bool, bool, bool, str]:
-        hidden = not node.public_address and zone_of(node) not in zones
-        leaves = node.availability == objects.AVAILABILITY_DRAINING or bool(node.remove_after_ms)
-        return node.state != objects.NODE_STATE_READY, hidden, bool(node.reserved_for), leaves, node.meta.name
+        is_unreachable = not node.public_address and zone_of(node) not in zones
+        is_leaving = node.availability == objects.AVAILABILITY_DRAINING or bool(node.remove_after_ms)
+        return (
+            node.state != objects.NODE_STATE_READY,
+            is_unreachable,
+            bool(node.reserved_for),
+            is_leaving,
+            node.meta.name,
+        )
 
-    up = (node for node in known if node.state != objects.NODE_STATE_DOWN)
-    if worker := min((other for other in up if other.role == objects.NODE_ROLE_WORKER), key=drawbacks, default=None):
+    live_nodes = (node for node in all_nodes if node.state != objects.NODE_STATE_DOWN)
+    if worker := min(
+        (other for other in live_nodes if other.role == objects.NODE_ROLE_WORKER), key=drawbacks, default=None
+    ):
         return f"make a worker a voter with `fairway host promote {worker.meta.name}`"
     return "join a host with a token from `fairway host token create --role voter`"
 
@@ -34,5 +42,5 @@ def missing_voter_advice(nodes: Iterable[objects.Node]) -> str:
 
 def removal_ends_redundancy(store: Store, node: objects.Node) -> bool:
     """Returns whether too few hosts can vote once `node` is removed, and enough can now."""
-    able = [other.meta.id for other in store.table(objects.Node) if other.role == objects.NODE_ROLE_VOTER]
-    return len(able) == REDUNDANT_VOTERS_MIN and node.meta.id in able
+    voter_ids = [other.meta.id for other in store.table(objects.Node) if other.role == objects.NODE_ROLE_VOTER]
+    return len(voter_ids) == REDUNDANT_VOTERS_MIN and node.meta.id in voter_ids

@@ -35,10 +35,10 @@ def find_release(store: Store, app: objects.App, number: int = 0) -> Release:
     name = app.meta.name
     if not app.release:
         raise Refused(f"{name} has no releases yet; its next deploy records the first", Kind.NOT_FOUND)
-    found = store.table(Release).unique("name", (*key_of(app), str(number or app.release)))
-    if found is None:
+    release = store.table(Release).unique("name", (*key_of(app), str(number or app.release)))
+    if release is None:
         raise Refused(f"{name} has no release {number}; `fairway history {name}` lists them", Kind.NOT_FOUND)
-    return found
+    return release
 
 
 def require_specs(release: Release) -> Release:
@@ -56,9 +56,9 @@ def previous_release(releases: Sequence[Release]) -> Release | None:
     """Returns the newest release that worked, was not rolled back, and is of an older version than the first of
     `releases`. A second rollback therefore goes further back, unless the first has failed."""
     if releases[0].back_to and releases[0].state == Release.STATE_FAILED:
-        for left in releases[1:2]:
-            if left.state == Release.STATE_DONE:
-                return left
+        for abandoned in releases[1:2]:
+            if abandoned.state == Release.STATE_DONE:
+                return abandoned
     older = (release for release in releases[1:] if first_number(release) < first_number(releases[0]))
     return next((release for release in older if release.state == Release.STATE_DONE and not release.rolled_back), None)
 
@@ -69,8 +69,8 @@ def failed_and_taken_back(store: Store, tenant: str, app: str) -> tuple[Release,
     current = store.table(Release).unique("name", (tenant, app, str(number)))
     if current is None or not current.back_to:
         return None
-    left = store.table(Release).unique("name", (tenant, app, str(number - 1)))
-    return (left, current) if left is not None and left.state == Release.STATE_FAILED else None
+    previous = store.table(Release).unique("name", (tenant, app, str(number - 1)))
+    return (previous, current) if previous is not None and previous.state == Release.STATE_FAILED else None
 
 
 def release_number_of(releases: Sequence[Release], service: objects.Service, generation: int) -> int:

@@ -60,18 +60,20 @@ def wildcards_with_tls(services: Iterable[objects.Service]) -> set[tuple[str, st
         if not service.removing
         for route in service.spec.http.routes
     )
-    secured = ((tenant, host) for tenant, route in routes if route.HasField("tls") for host in route.hosts)
-    return {(tenant, host) for tenant, host in secured if host.startswith("*.")}
+    tls_hosts = ((tenant, host) for tenant, route in routes if route.HasField("tls") for host in route.hosts)
+    return {(tenant, host) for tenant, host in tls_hosts if host.startswith("*.")}
 
 
 def losing_https(store: Store, tenant: str, app: str) -> list[str]:
     """Returns the host names of other apps that have their certificate only from a wildcard of this one."""
     routed = [service for service in store.table(objects.Service).where(has_routes) if service.meta.tenant == tenant]
     others = [service for service in routed if service.app != app and not service.removing]
-    lost = {host for _, host in wildcards_with_tls(routed) - wildcards_with_tls(others)}
+    lost_wildcards = {host for _, host in wildcards_with_tls(routed) - wildcards_with_tls(others)}
     routes = [route for other in others for route in other.spec.http.routes]
-    secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
-    return sorted({host for route in routes for host in route.hosts if names_covering(host)[1] in lost} - secured)
+    tls_hosts = {host for route in routes if route.HasField("tls") for host in route.hosts}
+    return sorted(
+        {host for route in routes for host in route.hosts if names_covering(host)[1] in lost_wildcards} - tls_hosts
+    )
 
 
 def has_routes(service: objects.Service) -> bool:
@@ -107,49 +109,53 @@ def check_page_route(store: Store, route: Route) -> None:
 def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> None:
     """Checks the routes in `specs`, the app's services by name as they will be. Raises Refused."""
     routes = any(spec.http.routes for spec in specs.values())
-    publishing = next(_port_conflicts(specs), "")
-    if not routes and not publishing:
+    port_conflict = next(_port_conflicts(specs), "")
+    if not routes and not port_conflict:
         return
-    everybody = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
+    ingress_services = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
     others = [
         service
-        for service in everybody
+        for service in ingress_services
         if not service.removing
         and not ((service.meta.tenant, service.app) == (tenant, app) and (whole_app or service.meta.name in specs))
         and not service.transition.retiring
     ]
-    changing = unfiltered(store).table(objects.Service).where(in_transition)
-    others += (as_published(service) for service in changing if (service.meta.tenant, service.app) != (tenant, app))
+    transitioning = unfiltered(store).table(objects.Service).where(in_transition)
+    others += (
+        as_published(service) for service in transitioning if (service.meta.tenant, service.app) != (tenant, app)
+    )
     routed = [other for other in others if other.spec.http.routes]
-    if publishing and routed:
-        whose = next((f"app {service.app}" for service in routed if _is_named(store, service)), "another app")
+    if port_conflict and routed:
+        owner_text = next((f"app {service.app}" for service in routed if _is_visible(store, service)), "another app")
         name = next(name for name in sorted(specs) if any(_port_conflicts({name: specs[name]})))
         with refusals_at(("services", name, "ports")):
             raise Refused(
-                f"{publishing}, which the routes of {whose} need; give it a route instead (x-fairway.http)",
+                f"{port_conflict}, which the routes of {owner_text} need; give it a route instead (x-fairway.http)",
                 Kind.CONFLICT,
             )
     if not routes:
         return
     with refusals_at(route_path(min(name for name in specs if specs[name].http.routes), 0)):
-        for taken in (
+        for conflict in (
             message
             for other in others
             if other.spec.ports
             for message in _port_conflicts({_name(store, other): other.spec})
         ):
-            raise Refused(f"routes need ports 80 and 443, but {taken}; give it a route or another port", Kind.CONFLICT)
-        if not any(service.spec.http.routes for service in everybody):
+            raise Refused(
+                f"routes need ports 80 and 443, but {conflict}; give it a route or another port", Kind.CONFLICT
+            )
+        if not any(service.spec.http.routes for service in ingress_services):
             _check_hosts(store)
     _check_names(store, tenant, app, specs, routed)
 
 
-def _is_named(store: Store, service: objects.Service) -> bool:
+def _is_visible(store: Store, service: objects.Service) -> bool:
     return service.app == WEB_PAGE_APP or service.meta.id in caller_view(store).table(objects.Service)
 
 
 def _name(store: Store, service: objects.Service) -> str:
-    return f"{service.app}/{service.meta.name}" if _is_named(store, service) else "(hidden)"
+    return f"{service.app}/{service.meta.name}" if _is_visible(store, service) else "(hidden)"
 
 
 def _port_conflicts(specs: Specs) -> Iterator[str]:
@@ -162,10 +168,12 @@ def _port_conflicts(specs: Specs) -> Iterator[str]:
 def _check_hosts(store: Store) -> None:
     for node in filter(serves_ingress, store.table(objects.Node)):
         for protocol, port in INGRESS_PORTS if node.state != objects.NODE_STATE_DOWN else ():
-            found = listener_at(node, (protocol, port, "")) or listener_at(node, (protocol, port, "127.0.0.1"))
-            if found is not None and found.program not in (PROXY_PROGRAM, ""):  # "": it exited during the host's scan
+            listener = listener_at(node, (protocol, port, "")) or listener_at(node, (protocol, port, "127.0.0.1"))
+            # An empty name means that the program exited during the host's scan.
+            if listener is not None and listener.program not in (PROXY_PROGRAM, ""):
                 raise Refused(
-                    f"routes need port {port}, but {program_of(store, node, found)} listens on it on {node.meta.name}; "
+                    f"routes need port {port}, but {program_of(store, node, listener)} "
+                    f"listens on it on {node.meta.name}; "
                     f"stop it, or leave that host out: `fairway host label {node.meta.name} {INGRESS_LABEL}=false`",
                     Kind.CONFLICT,
                 )
@@ -174,9 +182,9 @@ def _check_hosts(store: Store) -> None:
 def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequence[objects.Service]) -> None:
     matches: dict[tuple[object, ...], str] = {}
     sources: dict[str, tuple[str, ...]] = {}
-    uses: dict[str, bool] = {}
-    foreign: set[str] = set()
-    granted: set[str] = set()  # names of other tenants, where a grant decides and not who came first
+    https_uses: dict[str, bool] = {}
+    foreign_hosts: set[str] = set()
+    granted_hosts: set[str] = set()  # other tenants' host names that a grant decides, not who came first
     domains = Domains(store, tenant, app)
     isolated = isolated_tenants(store)
     for other in others:
@@ -185,26 +193,33 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
             matches.update({(host, *match_of(route)): name for host in hosts_of(route)})
             sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
             for host in route.hosts:
-                https_conflict(uses, route, host)
+                https_conflict(https_uses, route, host)
             if other.meta.tenant != tenant:
-                (foreign if isolated.isdisjoint((tenant, other.meta.tenant)) else granted).update(hosts_of(route))
-    of_page = {host for other in others if other.app == WEB_PAGE_APP for host in other.spec.http.routes[0].hosts}
-    above_foreign = {name for host in foreign for name in names_covering(host)[:-1]}
+                (foreign_hosts if isolated.isdisjoint((tenant, other.meta.tenant)) else granted_hosts).update(
+                    hosts_of(route)
+                )
+    page_hosts = {host for other in others if other.app == WEB_PAGE_APP for host in other.spec.http.routes[0].hosts}
+    covering_foreign_hosts = {name for host in foreign_hosts for name in names_covering(host)[:-1]}
 
     def check_host(service: str, route: Route, host: str, where: str) -> None:
-        if host in of_page:
+        if host in page_hosts:
             raise Refused(f"{where}: {host} is the name of Fairway's web page", Kind.CONFLICT)
         domains.check(route, host, where)
-        if host in granted or host in above_foreign or foreign.intersection(names_covering(host)) - {ANY_HOST}:
+        if (
+            host in granted_hosts
+            or host in covering_foreign_hosts
+            or foreign_hosts.intersection(names_covering(host)) - {ANY_HOST}
+        ):
             raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)
         if (owner := matches.setdefault((host, *match_of(route)), service)) != service:
             raise Refused(f"{where} takes the same requests for {host} as a route of {owner}", Kind.CONFLICT)
-        if problem := https_conflict(uses, route, host):
+        if problem := https_conflict(https_uses, route, host):
             raise Refused(f"{where}: {problem}", Kind.CONFLICT)
 
     for service in sorted(specs):
         for index, route in enumerate(specs[service].http.routes):
-            where, path = f"route {service}/{route_name(route, index)}", route_path(service, index)
+            where = f"route {service}/{route_name(route, index)}"
+            path = route_path(service, index)
             with refusals_at((*path, "tls")):
                 _check_issuer(store, tenant, route, where)
             for number, host in enumerate(hosts_of(route)):
@@ -229,7 +244,7 @@ def _check_issuer(store: Store, tenant: str, route: Route, where: str) -> None:
                 raise Refused(f"{where}: {problem}", Kind.NOT_POSSIBLE)
     if name in ("", CLUSTER_ISSUER):
         return
-    if (own := isolated_tenant(store, tenant)) is not None and name not in own.issuers:
+    if (isolated := isolated_tenant(store, tenant)) is not None and name not in isolated.issuers:
         hint = grant_hint(tenant, "issuer", name)
         raise Refused(f"{where}: tenant {tenant} may not use issuer {name}; {hint}", Kind.DENIED)
     issuer = store.table(Issuer).unique("name", name)

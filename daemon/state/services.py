@@ -1,6 +1,6 @@
 """Derives from a service's kind how many tasks it has, in which slots, on which hosts and with which volumes. Pure.
 
-A service that follows hosts (global, global-job) has a slot for each host that it runs on, numbered by the host's
+A global service or global job has a slot for each host that it runs on, numbered by the host's
 ordinal. So a slot always means the same host, and need not record which.
 """
 
@@ -64,14 +64,14 @@ def slots_of(
     """Returns the slots that should have a task, given the service's current tasks."""
     if not is_global(service.spec):
         return range(1, service.spec.replicas + 1)
-    there = {task.slot for task in tasks if alive(task) and assigned(task)}
-    away = {task.node_id for task in tasks if kept(task)}
-    needed = constraints.parse_all(service.spec.constraints)
+    occupied_slots = {task.slot for task in tasks if alive(task) and assigned(task)}
+    disconnected_hosts = {task.node_id for task in tasks if kept(task)}
+    requirements = constraints.parse_all(service.spec.constraints)
     return {
         node.network.ordinal
         for node in nodes.values()
-        if unfit_reason(needed, service.meta.tenant, node) is None
-        and (node.meta.id in away or _may_have(node, node.network.ordinal in there))
+        if unfit_reason(requirements, service.meta.tenant, node) is None
+        and (node.meta.id in disconnected_hosts or _may_have_task(node, node.network.ordinal in occupied_slots))
     }
 
 
@@ -86,11 +86,11 @@ def desired_running_count(service: objects.Service, tasks: Iterable[objects.Task
     """Returns how many of a service's tasks should be running now, not counting those that have completed."""
     if service.removing or service.stopped or is_job(service.spec):
         return 0
-    there = [task for task in tasks if wanted(task)]
-    done = {task.slot for task in there if done_well(task)}
+    wanted_tasks = [task for task in tasks if wanted(task)]
+    completed_slots = {task.slot for task in wanted_tasks if done_well(task)}
     if is_global(service.spec):
-        return len({task.slot for task in there} - done)
-    return service.spec.replicas - len({slot for slot in done if slot <= service.spec.replicas})
+        return len({task.slot for task in wanted_tasks} - completed_slots)
+    return service.spec.replicas - len({slot for slot in completed_slots if slot <= service.spec.replicas})
 
 
 def hosts_of_slots(store: Store, slots: Iterable[int], nodes: Mapping[str, objects.Node]) -> dict[str, objects.Node]:
@@ -111,9 +111,9 @@ def slot_removal_reason(service: objects.Service, slot: int, nodes: Mapping[str,
     for node in nodes.values():
         if node.network.ordinal != slot:
             continue
-        why = unfit_reason(constraints.parse_all(service.spec.constraints), service.meta.tenant, node)
-        if why is not None:
-            return f"{node.meta.name} {why}"
+        reason = unfit_reason(constraints.parse_all(service.spec.constraints), service.meta.tenant, node)
+        if reason is not None:
+            return f"{node.meta.name} {reason}"
         if node.availability == objects.AVAILABILITY_DRAINING:
             return f"drain of {node.meta.name}"
         return f"host {node.meta.name} is down"
@@ -122,15 +122,15 @@ def slot_removal_reason(service: objects.Service, slot: int, nodes: Mapping[str,
 
 def takes_tasks(node: objects.Node) -> bool:
     """Returns whether the scheduler gives the host new tasks now."""
-    return _may_have(node, has_one=False) and not blocking_conditions(node)
+    return _may_have_task(node, has_task=False) and not blocking_conditions(node)
 
 
-def _may_have(node: objects.Node, has_one: bool) -> bool:
+def _may_have_task(node: objects.Node, has_task: bool) -> bool:
     """Returns whether the host may have a task. A cordoned or unfit host keeps its task, but gets no new one."""
     if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
         return False
     active = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
-    return has_one or (active and not node.description.missing_features)
+    return has_task or (active and not node.description.missing_features)
 
 
 # Networks and volumes that a service names: its own app's, and those of other apps that it calls external.
@@ -156,9 +156,9 @@ def volume_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, na
     return store.table(objects.Volume).unique("name", (tenant, app, name))
 
 
-def external_name(part: Part) -> str:
+def external_name(resource: Part) -> str:
     """Returns the name by which other apps' Compose files refer to a network or volume."""
-    return part.shared_name or f"{part.app}_{part.meta.name}"
+    return resource.shared_name or f"{resource.app}_{resource.meta.name}"
 
 
 def external_ids(
@@ -166,13 +166,13 @@ def external_ids(
 ) -> dict[str, str]:
     """Maps the id of each external network or volume in use to one user's "APP/SERVICE". `latest` returns a
     service's current state, or None if it is gone."""
-    found: dict[str, str] = {}
+    users_by_id: dict[str, str] = {}
     for stored in store.table(objects.Service).where(uses_external):
         service = latest(stored)
         if service is not None:
-            for identifier in _ids(service.spec):
-                found.setdefault(identifier, f"{service.app}/{service.meta.name}")
-    return found
+            for identifier in _external_ids_of(service.spec):
+                users_by_id.setdefault(identifier, f"{service.app}/{service.meta.name}")
+    return users_by_id
 
 
 def uses_external(user: objects.Service | objects.Task) -> bool:
@@ -182,12 +182,12 @@ def uses_external(user: objects.Service | objects.Task) -> bool:
     return any(spec.external_networks or spec.external_volumes for spec in specs)
 
 
-def _ids(spec: objects.ServiceSpec) -> Iterable[str]:
+def _external_ids_of(spec: objects.ServiceSpec) -> Iterable[str]:
     yield from spec.external_networks.values()
     yield from spec.external_volumes.values()
 
 
-# Which of a service's ready tasks get traffic: all of them, but for the two sides of a blue/green change.
+# All ready tasks of a service get traffic, except during a blue/green change, when only one side does.
 
 
 def gets_traffic(service: objects.Service | None, task: objects.Task) -> bool:
@@ -205,8 +205,8 @@ def kept_until_unix_ms(service: objects.Service) -> int | None:
     return service.traffic.switched_unix_ms + service.spec.rollout.keep_ms
 
 
-# Fields whose change replaces no task. Outside `_PARTS`, the whole top-level field is ignored.
-_PARTS = ("container", "resources")
+# Fields whose change replaces no task. Outside `_NESTED_FIELDS`, the whole top-level field is ignored.
+_NESTED_FIELDS = ("container", "resources")
 
 
 _NO_RESTART_FIELDS = [target.split(".") for target in SERVICE.without_restarts()]
@@ -216,7 +216,7 @@ def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     """Returns the part of a spec that tasks depend on. If two versions agree in it, no task is replaced."""
     copy = deepcopy(spec)
     for first, *rest in _NO_RESTART_FIELDS:
-        if first in _PARTS:
+        if first in _NESTED_FIELDS:
             getattr(copy, first).ClearField(rest[0])
         else:
             copy.ClearField(first)  # type: ignore[arg-type]
@@ -226,7 +226,7 @@ def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
         copy.stateful.unordered_restarts = False  # read from the service
     container = copy.container
     for mount in container.mounts:
-        mount.create_host_path = False  # says what happens before a task starts
+        mount.create_host_path = False  # matters only before a task starts
     # The order of these has no effect, and earlier releases had another one.
     container.extra_hosts.sort(key=lambda host: (host.name, host.address))
     container.files.sort(key=lambda file: (file.kind, file.target, file.name, file.variable))
@@ -242,7 +242,7 @@ def metric_key(metric: objects.ScrapedMetric) -> bytes:
 
 def metrics_to_scrape(service: objects.Service) -> list[objects.ScrapedMetric]:
     """Returns the distinct metrics to scrape: the autoscaler's, and a canary check's during a rollout."""
-    found: dict[bytes, objects.ScrapedMetric] = {}
+    metrics_by_key: dict[bytes, objects.ScrapedMetric] = {}
     metrics: list[objects.ScrapedMetric] = []
     if service.spec.autoscale.HasField("metric"):
         metrics.append(service.spec.autoscale.metric)
@@ -250,8 +250,8 @@ def metrics_to_scrape(service: objects.Service) -> list[objects.ScrapedMetric]:
         check = service.spec.rollout.check
         metrics += [check.metric, *([check.of] if check.HasField("of") else [])]
     for metric in metrics:
-        found.setdefault(metric_key(metric), metric)
-    return list(found.values())
+        metrics_by_key.setdefault(metric_key(metric), metric)
+    return list(metrics_by_key.values())
 
 
 def has_active_canary_check(service: objects.Service) -> bool:

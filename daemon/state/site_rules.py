@@ -49,13 +49,17 @@ def zones_of(store: Store) -> list[str]:
     return [str(key) for key in store.table(objects.Node).group_keys(_zone)]
 
 
-def set_public_address(node: objects.Node, text: str, seen: str = "") -> None:
-    """Sets the address from an operator's `text`; empty clears it. `seen` is the source address of the host's join."""
+def set_public_address(node: objects.Node, text: str, source_ip: str = "") -> None:
+    """Sets the address from an operator's `text`; empty clears it. `source_ip` is where the host's join came from."""
     if text == AUTOMATIC:
-        if not seen or is_in(seen, PRIVATE_RANGES):
-            why = f"this host reached the cluster from the private address {seen}" if seen else "only a join can tell"
-            raise Refused(f"the public address cannot be found out: {why}. Give it: --public-address ADDRESS")
-        text = seen
+        if not source_ip or is_in(source_ip, PRIVATE_RANGES):
+            reason = (
+                f"this host reached the cluster from the private address {source_ip}"
+                if source_ip
+                else "only a join can tell"
+            )
+            raise Refused(f"the public address cannot be found out: {reason}. Give it: --public-address ADDRESS")
+        text = source_ip
     if text and (problem := public_address_error(text)):
         raise Refused(f"public address: {problem}")
     node.public_address, node.public_port = read_public_place(text) if text else ("", 0)
@@ -67,13 +71,16 @@ def require_zone(store: Store, node: objects.Node) -> None:
         return
     stretched = is_stretched(cluster_of(store))
     if node.public_address or (stretched and "" not in zones_of(store)):
-        why = "it has a public address" if node.public_address else "the cluster has several sites"
-        raise Refused(f"{node.meta.name} needs a zone, since {why}: {_ZONE_ADVICE}")
+        reason = "it has a public address" if node.public_address else "the cluster has several sites"
+        raise Refused(f"{node.meta.name} needs a zone, since {reason}: {_ZONE_ADVICE}")
 
 
 def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
-    """Returns the cluster as it will be once `node` is stored. The first public address stretches it; if its voters
-    are in several zones already, they get theirs one by one, and the last one stretches it."""
+    """Returns the cluster as it will be once `node` is stored.
+
+    The first public address makes the cluster stretched. If its voters are in several zones already, they get their
+    public addresses one by one, and the cluster becomes stretched with the last.
+    """
     if not node.public_address and not is_stretched(cluster):
         return cluster
     before = store.get(objects.Node, node.meta.id)
@@ -82,14 +89,16 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
     if before is not None and before.public_address and not node.public_address:
         _check_not_last(store, node)
     _check_private(store, node)
-    if hidden := _unreachable_voters(store, node):
-        mends = has_voter_role(node) and node.public_address and before is not None and zone_of(before) == zone_of(node)
-        if mends or (is_stretched(cluster) and not has_voter_role(node)):
+    if unreachable := _unreachable_voters(store, node):
+        adds_missing_address = (
+            has_voter_role(node) and node.public_address and before is not None and zone_of(before) == zone_of(node)
+        )
+        if adds_missing_address or (is_stretched(cluster) and not has_voter_role(node)):
             return cluster
         raise Refused(
-            f"voters in different zones each need a public address, and {names_text(hidden, 'hosts')} would have none. "
-            "Give them one (--public-address, or `fairway host public-address`), or keep all voters in one zone and "
-            "join the other hosts as workers",
+            f"voters in different zones each need a public address, and {names_text(unreachable, 'hosts')} would have "
+            "none. Give them one (--public-address, or `fairway host public-address`), or keep all voters in one zone "
+            "and join the other hosts as workers",
             Kind.NOT_POSSIBLE,
         )
     if not node.public_address or cluster.sites.relay_node_id:
@@ -102,10 +111,10 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
 
 def check_new_voter(store: Store, node: objects.Node) -> None:
     """Refuses a promoted worker that could reach the other voters only through a relay."""
-    if (node.public_address or is_any_stretched(store)) and (hidden := _unreachable_voters(store, node)):
+    if (node.public_address or is_any_stretched(store)) and (unreachable := _unreachable_voters(store, node)):
         raise Refused(
-            f"voters in different zones each need a public address, and {names_text(hidden, 'hosts')} would have none. "
-            "Give them one with `fairway host public-address`, or promote a worker in the zone of the voters",
+            f"voters in different zones each need a public address, and {names_text(unreachable, 'hosts')} would have "
+            "none. Give them one with `fairway host public-address`, or promote a worker in the zone of the voters",
             Kind.NOT_POSSIBLE,
         )
 
@@ -118,7 +127,7 @@ def same_address(store: Store, node: objects.Node, address: str) -> list[objects
 
 
 def is_free_key(store: Store, node_id: str, key: bytes) -> bool:
-    """Returns whether a site key is valid and no other host's, whose place it would take in every tunnel."""
+    """Returns whether a site key is valid and unused. A duplicate would displace the other host in every tunnel."""
     holders = store.table(objects.Node).grouped(_site_key, key.hex())
     return len(key) == KEY_BYTES and all(holder.meta.id == node_id for holder in holders)
 
@@ -136,43 +145,51 @@ def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -
         )
 
 
-def check_reachable(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> None:
+def check_reachable(store: Store, cluster: objects.Cluster, node: objects.Node, source_ip: str) -> None:
     """Refuses a host behind NAT that voters on the internet would call at its private address."""
     voters = [other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id]
-    direct = [voter for voter in voters if path_between(voter, node, is_stretched(cluster)) is Path.DIRECT]
-    behind_nat = is_on_internet(seen) and not is_on_internet(node.address) and seen not in _own_addresses(node, voters)
-    if not behind_nat or not direct or not all(is_on_internet(other.address) for other in direct):
+    direct_voters = [voter for voter in voters if path_between(voter, node, is_stretched(cluster)) is Path.DIRECT]
+    behind_nat = (
+        is_on_internet(source_ip)
+        and not is_on_internet(node.address)
+        and source_ip not in _addresses_without_nat(node, voters)
+    )
+    if not behind_nat or not direct_voters or not all(is_on_internet(other.address) for other in direct_voters):
         return
     steps = [
         f"fairway host public-address {voter.meta.name} {voter.address}" for voter in voters if not is_public(voter)
     ]
     steps.append(f"fairway host token create --role worker --label {ZONE_LABEL}={node.meta.name}")
     problem = (
-        f"{node.meta.name} is behind NAT: it comes from {seen}, and the voters cannot reach it at {node.address}. It "
-        f"can join as a worker in a zone of its own. Open UDP {SITE_PORT} at the voters, run this in the cluster, and "
-        "join with the new token:"
+        f"{node.meta.name} is behind NAT: it comes from {source_ip}, and the voters cannot reach it at "
+        f"{node.address}. It can join as a worker in a zone of its own. Open UDP {SITE_PORT} at the voters, run this "
+        "in the cluster, and join with the new token:"
     )
     raise Refused("\n  ".join([problem, *steps]), Kind.NOT_POSSIBLE)
 
 
-def _own_addresses(node: objects.Node, voters: Iterable[objects.Node]) -> set[str]:
+def _addresses_without_nat(node: objects.Node, voters: Iterable[objects.Node]) -> set[str]:
     """Returns the addresses that a join comes from without NAT: the host's, or that of a voter that passes it on."""
     return {node.address, node.public_address, *node.description.addresses, *(voter.address for voter in voters)}
 
 
-def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, seen: str) -> list[str]:
+def join_warnings(store: Store, cluster: objects.Cluster, node: objects.Node, source_ip: str) -> list[str]:
     """Warns if a host seems to be behind NAT while the voters will call it at its private address."""
     voters = store.table(objects.Node).where(has_voter_role)
-    if not seen or seen in _own_addresses(node, voters) or ipaddress.ip_address(seen).is_loopback:
+    if (
+        not source_ip
+        or source_ip in _addresses_without_nat(node, voters)
+        or ipaddress.ip_address(source_ip).is_loopback
+    ):
         return []
     if is_stretched(cluster) and all(
         zone_of(voter) != zone_of(node) for voter in voters if voter.meta.id != node.meta.id
     ):
         return []
     return [
-        f"this host reached the cluster from {seen}, but the voters will call it at {node.address}. If there is NAT in "
-        f"between, give it a zone of its own (--label {ZONE_LABEL}=NAME), and the voters a public address "
-        "(`fairway host public-address`)"
+        f"this host reached the cluster from {source_ip}, but the voters will call it at {node.address}. "
+        f"If there is NAT in between, give it a zone of its own (--label {ZONE_LABEL}=NAME), and the voters a public "
+        "address (`fairway host public-address`)"
     ]
 
 
@@ -207,8 +224,8 @@ def _unreachable_voters(store: Store, node: objects.Node) -> list[str]:
     Consensus must not depend on a relay that consensus chooses."""
     others = [other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id]
     voters = [*others, node] if has_voter_role(node) else others
-    several = len(set(map(zone_of, voters))) > 1
-    return sorted(voter.meta.name for voter in voters if several and not voter.public_address)
+    spans_zones = len(set(map(zone_of, voters))) > 1
+    return sorted(voter.meta.name for voter in voters if spans_zones and not voter.public_address)
 
 
 def _check_not_last(store: Store, node: objects.Node) -> None:

@@ -33,56 +33,62 @@ def is_convertible(storage: Storage) -> bool:
     return driver_of(storage) in (LOCAL, IMAGE)
 
 
-def conversion_obstacle(draft: Draft, volume: Volume, asked: Storage) -> str:
+def conversion_obstacle(draft: Draft, volume: Volume, requested: Storage) -> str:
     """Returns why the volume's host cannot take the converted volume, with the next step; empty if it can."""
-    home = draft.store.get(Node, volume.node_id)
-    new = Volume(meta=volume.meta, storage=asked)
-    if home is None or not (refusal := draft.pools.refusal(home, [new])):
+    current_host = draft.store.get(Node, volume.node_id)
+    new = Volume(meta=volume.meta, storage=requested)
+    if current_host is None or not (refusal := draft.pools.refusal(current_host, [new])):
         return ""
     new.storage.size_bytes = 0
-    beside = "" if draft.pools.refusal(home, [new]) else " beside the old data"
-    remedy = refusal.remedy.replace("{host}", home.meta.name)
-    return f"{home.meta.name} {refusal.verb_one}{beside}" + (f"; {remedy}" if remedy else "")
+    qualifier = "" if draft.pools.refusal(current_host, [new]) else " beside the old data"
+    remedy = refusal.remedy.replace("{host}", current_host.meta.name)
+    return f"{current_host.meta.name} {refusal.verb_one}{qualifier}" + (f"; {remedy}" if remedy else "")
 
 
-def _conversion_advice(draft: Draft, volume: Volume, asked: Storage, named: Volume) -> str:
+def _conversion_advice(draft: Draft, volume: Volume, requested: Storage, declared_volume: Volume) -> str:
     """Returns advice for a change that needs the data to be copied. It says so if the conversion would be refused."""
-    if not is_convertible(volume.storage) or not is_convertible(asked):
+    if not is_convertible(volume.storage) or not is_convertible(requested):
         return _REIMPORT_ADVICE
-    if obstacle := conversion_obstacle(draft, volume, with_explicit_file_system(asked)):
+    if obstacle := conversion_obstacle(draft, volume, with_explicit_file_system(requested)):
         return f"it cannot be converted to that either: {obstacle}. Then deploy again"
-    arguments = ["fairway volume convert", full_name(named), "--driver", driver_of(asked), *options_of(asked)]
+    arguments = [
+        "fairway volume convert",
+        full_name(declared_volume),
+        "--driver",
+        driver_of(requested),
+        *options_of(requested),
+    ]
     return f"convert it with its data, and deploy again: {' '.join(arguments)}"
 
 
-def immutable_difference(had: Storage, asked: Storage) -> str:
+def immutable_difference(current: Storage, requested: Storage) -> str:
     """Returns the first option that differs and cannot change in place; empty if there is none."""
-    fixed = {
-        "driver": (driver_of(had), driver_of(asked)),
-        "filesystem": (had.file_system, asked.file_system or had.file_system),
-        "plugin": (had.plugin, asked.plugin),
-        "pool": (had.pool, asked.pool),
-        "class": (sorted(had.classes), sorted(asked.classes)),
-        "driver_opts": (had.parameters, asked.parameters),
+    immutable_options = {
+        "driver": (driver_of(current), driver_of(requested)),
+        "filesystem": (current.file_system, requested.file_system or current.file_system),
+        "plugin": (current.plugin, requested.plugin),
+        "pool": (current.pool, requested.pool),
+        "class": (sorted(current.classes), sorted(requested.classes)),
+        "driver_opts": (current.parameters, requested.parameters),
     }
-    return next((key for key, (before, after) in fixed.items() if before != after), "")
+    return next((key for key, (before, after) in immutable_options.items() if before != after), "")
 
 
-def require(draft: Draft, volume: Volume, can: DriverCapability, what: str) -> None:
+def require(draft: Draft, volume: Volume, capability: DriverCapability, what: str) -> None:
     """Raises Refused if the volume's driver lacks the capability, which `what` describes."""
-    able = capabilities(volume.storage)
+    supported = capabilities(volume.storage)
     for plugin in (draft.store.get(Node, volume.node_id) or Node()).description.storage.plugins:
         if plugin.name == volume.storage.plugin:
-            able &= ~(
+            supported &= ~(
                 (DriverCapability(0) if plugin.grows else DriverCapability.GROW)
                 | (DriverCapability(0) if plugin.snapshots else DriverCapability.SNAPSHOT)
             )
-    if can not in able:
+    if capability not in supported:
         driver = format_driver(volume.storage)
         message = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
-        if can is DriverCapability.SNAPSHOT:
-            way = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE
-            message += f"; snapshots need `driver: image` with `filesystem: btrfs`: {way}"
+        if capability is DriverCapability.SNAPSHOT:
+            advice = "`fairway volume convert` changes that" if is_convertible(volume.storage) else _REIMPORT_ADVICE
+            message += f"; snapshots need `driver: image` with `filesystem: btrfs`: {advice}"
         raise Refused(message, Kind.NOT_POSSIBLE)
 
 
@@ -94,61 +100,66 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
     """Grows the volume to `size_bytes`, and reserves the space in its pools. Raises Refused."""
     require(draft, volume, DriverCapability.GROW, "grow")
     name = full_name(volume)
-    more = size_bytes - volume.storage.size_bytes
-    if more < 0:
-        way = (
+    growth_bytes = size_bytes - volume.storage.size_bytes
+    if growth_bytes < 0:
+        advice = (
             "`fairway volume convert` copies it to a smaller one"
             if is_convertible(volume.storage)
             else _REIMPORT_ADVICE
         )
-        raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {way}")
+        raise Refused(f"volume {name} has {bytes_text(volume.storage.size_bytes)} and cannot shrink; {advice}")
     for node, pool in _pools_of(draft, volume):
-        if (left := draft.pools.left_bytes(node.meta.id, pool)) < more:
-            message = f"pool {pool.name} on {node.meta.name} has {bytes_text(left)} left"
-            raise Refused(f"volume {name} cannot grow by {bytes_text(more)}: {message}", Kind.EXHAUSTED)
-        draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=more)))
-    if more:
+        if (left_bytes := draft.pools.left_bytes(node.meta.id, pool)) < growth_bytes:
+            message = f"pool {pool.name} on {node.meta.name} has {bytes_text(left_bytes)} left"
+            raise Refused(f"volume {name} cannot grow by {bytes_text(growth_bytes)}: {message}", Kind.EXHAUSTED)
+        draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=growth_bytes)))
+    if growth_bytes:
         edited = draft.edit(volume)
         edited.storage.size_bytes = size_bytes
         edited.grow_problem = ""
 
 
-def change_storage(draft: Draft, volume: Volume, asked: Storage, named: Volume | None = None) -> list[str]:
-    """Applies a Compose file's storage settings, and returns warnings. For a slot's volume, `named` is the declared
-    volume. Raises Refused."""
-    had = volume.storage
+def change_storage(
+    draft: Draft, volume: Volume, requested: Storage, declared_volume: Volume | None = None
+) -> list[str]:
+    """Applies a Compose file's storage settings, and returns warnings. Raises Refused.
+
+    For a slot's volume, `declared_volume` is the template that the file declares.
+    """
+    current = volume.storage
     name = f"volume {volume.meta.name}"
     if not volume.node_id and not volume.copies:
-        if asked.ByteSize():
-            draft.edit(volume).storage.CopyFrom(with_explicit_file_system(asked))
+        if requested.ByteSize():
+            draft.edit(volume).storage.CopyFrom(with_explicit_file_system(requested))
         else:
             draft.edit(volume).ClearField("storage")
         return []
     if volume.HasField("conversion"):
         raise Refused(f"{name} is being converted; try again when that is done", Kind.NOT_POSSIBLE)
-    way = partial(_conversion_advice, draft, volume, asked, named or volume)
-    if key := immutable_difference(had, asked):
-        raise Refused(f"{name} exists, so its {key} cannot change; {way()}", Kind.NOT_POSSIBLE)
-    if asked.size_bytes > had.size_bytes:
-        grow(draft, volume, asked.size_bytes)
-    copied = had.copies
+    conversion_advice = partial(_conversion_advice, draft, volume, requested, declared_volume or volume)
+    if key := immutable_difference(current, requested):
+        raise Refused(f"{name} exists, so its {key} cannot change; {conversion_advice()}", Kind.NOT_POSSIBLE)
+    if requested.size_bytes > current.size_bytes:
+        grow(draft, volume, requested.size_bytes)
+    had_copies = current.copies
     edited = draft.edit(volume)
     for field in ("copies", "interval_ms", "lease_ms", "owner"):
-        if getattr(had, field) != getattr(asked, field):
-            setattr(edited.storage, field, getattr(asked, field))
+        if getattr(current, field) != getattr(requested, field):
+            setattr(edited.storage, field, getattr(requested, field))
     require_level(draft, edited.storage)
-    for node, pool in () if copied else _pools_of(draft, volume):
+    pools_to_check = () if had_copies else _pools_of(draft, volume)
+    for node, pool in pools_to_check:
         if needs_reflinks(edited.storage) and not pool.reflinks:
             message = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
-            raise Refused(f"{name}: {message}; {way()}", Kind.NOT_POSSIBLE)
+            raise Refused(f"{name}: {message}; {conversion_advice()}", Kind.NOT_POSSIBLE)
         if is_tracked(edited.storage) and node.description.storage.lacks_tracing:
             remedy = "move it to another host first, or choose `filesystem: btrfs`"
             raise Refused(f"{name}: {node.meta.name} has {NO_TRACING}; {remedy}", Kind.NOT_POSSIBLE)
-    if edited.HasField("storage") and (home := draft.store.get(Node, edited.node_id)) is not None:
-        claim_folder(edited, home)
+    if edited.HasField("storage") and (current_host := draft.store.get(Node, edited.node_id)) is not None:
+        claim_folder(edited, current_host)
     if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter one must wait for the next claim
         edited.claim.lease_ms = lease_ms_of(edited.storage)
-    smaller = asked.size_bytes < edited.storage.size_bytes
+    smaller = requested.size_bytes < edited.storage.size_bytes
     return [f"{name} keeps its size of {bytes_text(edited.storage.size_bytes)}"] if smaller else []
 
 

@@ -15,8 +15,8 @@ from raft.store import Change, Store
 from raft.view import unfiltered
 from spec.single_task import tasks_max
 
-TASK_BYTES = 1024  # expected of a task that is yet to be created; a running one has about 500
-BOOKKEEPING_BYTES_MAX = 1024  # that a change may add to an app or a volume, such as a mark for removal
+TASK_BYTES = 1024  # the estimate for a task that is yet to be created; a running one has about 500
+BOOKKEEPING_BYTES_MAX = 1024  # what a change may add uncounted to an app or a volume, such as a removal mark
 SHRUNK_RATIO = 0.9
 
 _COUNTED = (*(kind.message for kind in KINDS if kind.owner is Owner.TENANT), Certificate)

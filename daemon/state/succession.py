@@ -14,7 +14,7 @@ from proto.rules.levels import LIFE_CYCLE_LEVEL
 from raft.cluster_level import feature_level_of
 from spec.nginx import names_nginx
 
-REMEMBERED_SLOTS_MAX = 100  # of a service, whose host names outlast the records of their tasks
+REMEMBERED_SLOTS_MAX = 100  # how many of a service's slots keep their host names after their tasks are deleted
 
 
 def default_hostname(task: Task) -> str:
@@ -26,35 +26,39 @@ def succeed(draft: Draft, task: Task, image: Image) -> None:
     if feature_level_of(draft.store) < LIFE_CYCLE_LEVEL or is_job(spec_of(task)):
         return
     others = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if other.meta.id != task.meta.id]
-    before = _predecessor(others, task.generation)
+    predecessor = _predecessor(others, task.generation)
     service = draft.get(Service, task.service_id) or Service()
-    name = default_hostname(before) if before is not None else service.hostnames.get(task.slot, "")
+    name = default_hostname(predecessor) if predecessor is not None else service.hostnames.get(task.slot, "")
     if not any(_may_run(other) and default_hostname(other) == name for other in others):
         task.hostname = name
     task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
-    if before is not None:
-        task.status.ipv6_only = before.status.ipv6_only
-        task.status.ipv4_only = before.status.ipv4_only
-    if before is None and task.slot > 1:
-        before = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
+    if predecessor is not None:
+        task.status.ipv6_only = predecessor.status.ipv6_only
+        task.status.ipv4_only = predecessor.status.ipv4_only
+    if predecessor is None and task.slot > 1:
+        predecessor = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
     if declared := declared_tcp_ports(spec_of(task)):
-        _expect_ports(task, declared, before or Task())
-    elif before is not None and before.status.listens:
-        old = spec_of(before).container
+        _expect_ports(task, declared, predecessor or Task())
+    elif predecessor is not None and predecessor.status.listens:
+        old = spec_of(predecessor).container
         new = spec_of(task).container
         task.status.listens = (old.entrypoint, old.command) == (new.entrypoint, new.command)
 
 
-def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], filled: Collection[int]) -> None:
+def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], filled_slots: Collection[int]) -> None:
     """Stores the host names of emptied slots, before their tasks are forgotten. As in Compose, a service that is only
     scaled down gets new ones, unless each slot has its own data."""
     if not (is_scaled_to_zero(service) or has_own_volumes(service.spec)):
         return
-    emptied = set()
+    emptied_slots = set()
     for task in tasks:
-        if task.slot not in filled and task.slot <= REMEMBERED_SLOTS_MAX and (wanted(task) or task.by_service_stop):
-            emptied.add(task.slot)
-    for slot in sorted(emptied):
+        if (
+            task.slot not in filled_slots
+            and task.slot <= REMEMBERED_SLOTS_MAX
+            and (wanted(task) or task.by_service_stop)
+        ):
+            emptied_slots.add(task.slot)
+    for slot in sorted(emptied_slots):
         last = _predecessor(draft.tasks_of(service.meta.id, (slot,)), service.generation)
         is_new = last is not None and service.hostnames.get(slot) != default_hostname(last)
         if last is not None and is_new and feature_level_of(draft.store) >= LIFE_CYCLE_LEVEL:
@@ -75,12 +79,14 @@ def _may_run(task: Task) -> bool:
     return not (gone(task) or task.fenced) and (not ended(task) or task.status.state == TASK_STATE_LOST)
 
 
-def _expect_ports(task: Task, declared: set[int], before: Task) -> None:
-    """Leaves the ports required on which the predecessor answered. If a change drops all of those, its new ports are
-    required instead, so that a wrong number fails the update."""
-    silent = set(before.status.silent_ports)
-    answered = declared_tcp_ports(spec_of(before)) - silent - set(before.status.untried_ports)
-    optional = declared - answered - {spec_of(task).http.port}
-    task.status.silent_ports[:] = sorted(optional & silent)
-    if not answered or answered & declared:
-        task.status.untried_ports[:] = sorted(optional - silent)
+def _expect_ports(task: Task, declared_ports: set[int], predecessor: Task) -> None:
+    """Marks ports as optional for readiness, except those on which the predecessor answered.
+
+    If a change drops all of those, its new ports are required instead, so that a wrong number fails the update.
+    """
+    silent_ports = set(predecessor.status.silent_ports)
+    answered_ports = declared_tcp_ports(spec_of(predecessor)) - silent_ports - set(predecessor.status.untried_ports)
+    optional_ports = declared_ports - answered_ports - {spec_of(task).http.port}
+    task.status.silent_ports[:] = sorted(optional_ports & silent_ports)
+    if not answered_ports or answered_ports & declared_ports:
+        task.status.untried_ports[:] = sorted(optional_ports - silent_ports)

@@ -37,39 +37,41 @@ def set_spec(draft: Draft, task: objects.Task, service: objects.Service, like: o
     task.spec_restarted = source.restarted
     origin = None if like is None else like.revision_id or like.meta.id
     key = (service.meta.id, service.meta.version, service.generation, origin)
-    _refer(draft, task, key, lambda: _revision_of(service, source, like))
+    _set_revision(draft, task, key, lambda: _revision_of(service, source, like))
 
 
 def set_init_digests(draft: Draft, task: objects.Task, digests: Mapping[int, str]) -> None:
-    """Pins the images of init tasks, by their positions. `task` is the draft's own."""
+    """Pins the images of init tasks, by their positions. `task` must be the draft's editable copy."""
 
     def pin(spec: objects.ServiceSpec) -> None:
         for position, digest in digests.items():
             spec.container.init_tasks[position].image_digest = digest
 
     def pinned() -> objects.TaskRevision:
-        known = SHARED[task.revision_id].revision
-        revision = deepcopy(known)
-        revision.meta.CopyFrom(objects.Meta(name=known.meta.name, tenant=known.meta.tenant, labels=known.meta.labels))
+        original = SHARED[task.revision_id].revision
+        revision = deepcopy(original)
+        revision.meta.CopyFrom(
+            objects.Meta(name=original.meta.name, tenant=original.meta.tenant, labels=original.meta.labels)
+        )
         pin(revision.spec)
         return revision
 
     if not task.revision_id:
         pin(spec_of(task))
     elif digests:
-        _refer(draft, task, (task.revision_id, *digests.items()), pinned)
+        _set_revision(draft, task, (task.revision_id, *digests.items()), pinned)
 
 
 def replace_revision(draft: Draft, before: objects.TaskRevision, after: objects.TaskRevision) -> None:
     """Makes the tasks of `before` refer to `after`, its changed copy, as far as they fit into the draft."""
     after.meta.CopyFrom(objects.Meta(name=before.meta.name, tenant=before.meta.tenant, labels=before.meta.labels))
     for task in draft.store.table(objects.Task).by("revision", before.meta.id):
-        _refer(draft, draft.edit(task), before.meta.id, lambda: after)
+        _set_revision(draft, draft.edit(task), before.meta.id, lambda: after)
         if draft.full:
             return
 
 
-def _refer(draft: Draft, task: objects.Task, key: Hashable, build: Callable[[], objects.TaskRevision]) -> None:
+def _set_revision(draft: Draft, task: objects.Task, key: Hashable, build: Callable[[], objects.TaskRevision]) -> None:
     built = _BUILT.setdefault(draft, {})
     if key not in built:
         revision = build()
@@ -85,7 +87,7 @@ def _refer(draft: Draft, task: objects.Task, key: Hashable, build: Callable[[], 
 def _revision_of(
     service: objects.Service, source: objects.ServiceSpec, like: objects.Task | None
 ) -> objects.TaskRevision:
-    """Leaves out what differs between the tasks of a version, so that neither scaling nor restarts add revisions."""
+    """Builds the revision that a version's tasks share. It omits what scaling and restarts change, so they add none."""
     meta = objects.Meta(name=service.meta.name, tenant=service.meta.tenant)
     revision = objects.TaskRevision(meta=meta, app=service.app, service_id=service.meta.id)
     spec = revision.spec

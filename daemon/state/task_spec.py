@@ -12,7 +12,7 @@ from copy import deepcopy
 from proto import objects_pb2 as objects
 from raft.revisions import SHARED, SharedRevision, share
 
-VARIANTS_BYTES_MAX = 256 << 10  # of the specs that are cached for the tasks of one revision
+VARIANTS_BYTES_MAX = 256 << 10  # the total size of the specs that are cached for the tasks of one revision
 VARIANTS_MIN = 2
 
 
@@ -35,9 +35,9 @@ def with_spec(task: objects.Task) -> objects.Task:
     """Returns the task as hosts and clients get it. Only a task that holds its spec already is not copied."""
     if not task.revision_id:
         return task
-    whole = deepcopy(task)
-    fill_spec(whole)
-    return whole
+    full_task = deepcopy(task)
+    fill_spec(full_task)
+    return full_task
 
 
 def fill_spec(task: objects.Task) -> None:

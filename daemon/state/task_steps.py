@@ -72,8 +72,8 @@ def stop_and_replace(draft: Draft, task: objects.Task, why: str, inherits: str =
     """Stops a task that cannot be replaced first. Its successor is of the same version."""
     stop_task(draft, task, why)
     service = draft.get(objects.Service, task.service_id)
-    followed = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
-    if service is not None and not (service.removing or service.stopped or followed):
+    has_successor = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
+    if service is not None and not (service.removing or service.stopped or has_successor):
         like = None if task.generation == service.generation else task
         create_task(draft, service, task.slot, like=like, run=task.run, inherits=inherits)
 
@@ -109,7 +109,7 @@ def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[
 def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Returns whether the task should restart on its own host, which is down, rather than elsewhere."""
     if is_kept(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
-        return False  # it waits for longer, and holds up nothing
+        return False  # a kept task waits longer anyway, and holds up nothing
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
 
 
@@ -144,16 +144,20 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
     Hosts below feature level 13 delete anonymous volumes with the record of their last task, so failed starts must not
     push that out. The same holds for a writable layer with data.
     """
-    keepers: dict[int, list[str]] = {}  # by slot: the last that ran, and the last that failed with them since
+    # By slot, the ids of the last task that ran with the data, and of the last that failed to start with them since.
+    data_holders: dict[int, list[str]] = {}
     for task in sorted((task for task in tasks if task.status.keeps_data and task.slot in slots_kept), key=age_key):
-        keepers[task.slot] = [*([] if task.status.started_unix_ms else keepers.get(task.slot, [])[:1]), task.meta.id]
-    over = [task for task in tasks if ended(task) and gone(task) and not wanted(task)]
-    kept: dict[int, int] = {}
-    for task in sorted(over, key=age_key, reverse=True):
-        count = kept.get(task.slot, 0)
+        data_holders[task.slot] = [
+            *([] if task.status.started_unix_ms else data_holders.get(task.slot, [])[:1]),
+            task.meta.id,
+        ]
+    finished_tasks = [task for task in tasks if ended(task) and gone(task) and not wanted(task)]
+    history_counts: dict[int, int] = {}
+    for task in sorted(finished_tasks, key=age_key, reverse=True):
+        count = history_counts.get(task.slot, 0)
         if task.slot not in slots_kept or count >= HISTORY_PER_SLOT_MAX:
             has_data = task.layer_left_behind or task.status.written == objects.TaskStatus.WRITTEN_DATA
-            if not (has_data and task.slot in slots_kept) and task.meta.id not in keepers.get(task.slot, ()):
+            if not (has_data and task.slot in slots_kept) and task.meta.id not in data_holders.get(task.slot, ()):
                 draft.delete(task)
         else:
-            kept[task.slot] = count + 1
+            history_counts[task.slot] = count + 1

@@ -92,10 +92,10 @@ def settled_at_unix_ms(task: objects.Task) -> int | None:
 
 
 def settled(task: objects.Task, now_unix_ms: int) -> bool:
-    if task.meta.updated_unix_ms + SETTLE_MS <= now_unix_ms:  # most are, whatever their spec says
+    if task.meta.updated_unix_ms + SETTLE_MS <= now_unix_ms:  # true for most tasks, so their spec need not be read
         return serving(task)
-    at = settled_at_unix_ms(task)
-    return at is not None and at <= now_unix_ms
+    settle_unix_ms = settled_at_unix_ms(task)
+    return settle_unix_ms is not None and settle_unix_ms <= now_unix_ms
 
 
 def stop_grace_ms(spec: objects.ServiceSpec) -> int:
@@ -153,10 +153,10 @@ def order_unix_ms(task: objects.Task) -> int:
     return task.order_unix_ms or task.meta.created_unix_ms
 
 
-# Whether, when and as which attempt a task that has ended is followed by another.
+# Restart policies: whether and when an ended task is followed by another.
 
 
-DELAY_MS_DEFAULT = 500  # the first wait, where the policy says none
+DELAY_MS_DEFAULT = 500  # the first delay, if the policy sets none
 DELAY_MS_MAX = 300_000
 WINDOW_MS_DEFAULT = 10_000
 
@@ -194,16 +194,18 @@ def _schedule_restart(task: objects.Task, attempt: int, now_unix_ms: int) -> Res
     if task.status.end_unseen or task.status.fenced_volume_id:
         # Its host failed, so it does not count. It waits all the same: that host reports before it is ready for tasks.
         delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
-        waits = f"waits {duration_text(delay_ms)} to restart: {end_reason(task)}"
-        return Restart(now_unix_ms + delay_ms, task.attempt, waits)
+        message = f"waits {duration_text(delay_ms)} to restart: {end_reason(task)}"
+        return Restart(now_unix_ms + delay_ms, task.attempt, message)
     if policy.max_attempts and attempt > policy.max_attempts:
         return None
     delay_ms = backoff_ms(policy.delay_ms or DELAY_MS_DEFAULT, attempt)
-    count = f" after {attempt} {'short runs' if succeeded(task) else 'failures'} in a row" if attempt > 1 else ""
-    waits = f"waits {duration_text(delay_ms)} to restart{count}: {end_reason(task)}"
+    attempts_text = (
+        f" after {attempt} {'short runs' if succeeded(task) else 'failures'} in a row" if attempt > 1 else ""
+    )
+    message = f"waits {duration_text(delay_ms)} to restart{attempts_text}: {end_reason(task)}"
     if succeeded(task) and attempt > 1:
-        waits += '; if it should run only once, set `restart: "no"`'
-    return Restart(now_unix_ms + delay_ms, attempt, waits)
+        message += '; if it should run only once, set `restart: "no"`'
+    return Restart(now_unix_ms + delay_ms, attempt, message)
 
 
 def next_job_retry(task: objects.Task, now_unix_ms: int) -> Restart | None:

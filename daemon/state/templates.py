@@ -32,7 +32,7 @@ def render_task_templates(task: objects.Task, node_name: str, architecture: str)
 
 
 def render_hostname(task: objects.Task, node_name: str, architecture: str) -> str:
-    """Returns only the host name of the same, without the cost of the variables. Raises TemplateError."""
+    """Returns only the task's rendered host name, which is cheaper than rendering it all. Raises TemplateError."""
     text = spec_of(task).container.hostname
     return filled_hostname(text, _subject(with_spec(task), node_name, architecture)) if "{{" in text else text
 

@@ -1,4 +1,7 @@
-"""Reads tenants, their isolation and their strictness from the store. Pure."""
+"""Reads tenants, their isolation and their strictness from the store. Pure.
+
+A limited caller is one who is not an admin of the whole cluster.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Derives what is in force while a release takes its steps: migrate, start, switch routes and jobs, remove. Pure.
 
-A service's spec is always that of the newest release, so that every check sees where the app is going. Its `Transition`
-holds what stays of the release before. daemon/workloads/deploy/order.py sets it, and releases/steps.py clears it.
+A service's spec is always that of the newest release, so that every check sees the app's target state. Its `Transition`
+holds what still applies from the previous release. daemon/workloads/deploy/order.py sets it, and releases/steps.py
+clears it.
 """
 
 from __future__ import annotations
@@ -47,30 +48,30 @@ def as_published(service: Service) -> Service:
         spec.http.routes.extend(transition.kept_http.routes)
     elif transition.kept_http.routes:
         spec.http.CopyFrom(transition.kept_http)
-    awaited = {host_port(port) for port in transition.awaited_ports}
-    kept = {(*host_port(port), port.target): port for port in transition.kept_ports}
+    awaited_ports = {host_port(port) for port in transition.awaited_ports}
+    kept_ports = {(*host_port(port), port.target): port for port in transition.kept_ports}
     for port in filter(is_balanced, spec.ports):
-        is_kept = kept.pop((*host_port(port), port.target), None) is not None
-        if not is_kept and (transition.retiring or host_port(port) in awaited):
+        is_kept = kept_ports.pop((*host_port(port), port.target), None) is not None
+        if not is_kept and (transition.retiring or host_port(port) in awaited_ports):
             port.published = 0
-    spec.ports.extend(kept.values())
+    spec.ports.extend(kept_ports.values())
     return service
 
 
 def kept_version(store: Store, service: Service) -> Service | None:
-    """Returns a copy of the service with the earlier version that its runs keep, if there is one."""
+    """Returns a copy of a job service with the earlier version that its runs still use, if there is one."""
     for revision in service.revisions:
         if revision.generation == service.transition.kept_generation:
-            kept = deepcopy(service)
-            kept.spec.CopyFrom(with_present_secrets(store, service, revision)[0].spec)
-            kept.generation = revision.generation
-            kept.image_digest = revision.image_digest
-            return kept
+            old_version = deepcopy(service)
+            old_version.spec.CopyFrom(with_present_secrets(store, service, revision)[0].spec)
+            old_version.generation = revision.generation
+            old_version.image_digest = revision.image_digest
+            return old_version
     return None
 
 
 def drop_kept_version(service: Service) -> None:
-    """Lets the service's runs have its present version, in place."""
+    """Switches the service's runs to its current version, in place."""
     for revision in list(service.revisions):
         if is_job(revision.spec):  # it was kept for nothing else
             if revision.spec.schedule != service.spec.schedule:
@@ -81,14 +82,18 @@ def drop_kept_version(service: Service) -> None:
 
 
 def with_present_secrets(store: Store, service: Service, revision: Revision) -> tuple[Revision, str]:
-    """Returns the revision without undoing rotations, since an old password has leaked or no longer works, and the
-    name of a secret that was rotated."""
-    present = {file.name: file for file in all_files(service.spec) if file.kind == FILE_KIND_SECRET}
-    settled = deepcopy(revision)
-    rotated = ""
-    for mount in all_files(settled.spec):
-        now = present.get(mount.name, mount) if mount.kind == FILE_KIND_SECRET else mount
-        file = store.get(TaskFile, now.file_id)
-        if now.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
-            mount.file_id, mount.version, rotated = now.file_id, now.version, mount.name
-    return settled, rotated
+    """Returns a copy of the revision that uses the current versions of rotated secrets, and the name of one of those.
+
+    A rollback must not undo a rotation, since the old password has leaked or no longer works.
+    """
+    current_secrets = {file.name: file for file in all_files(service.spec) if file.kind == FILE_KIND_SECRET}
+    updated = deepcopy(revision)
+    rotated_name = ""
+    for mount in all_files(updated.spec):
+        current = current_secrets.get(mount.name, mount) if mount.kind == FILE_KIND_SECRET else mount
+        file = store.get(TaskFile, current.file_id)
+        if current.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
+            mount.file_id = current.file_id
+            mount.version = current.version
+            rotated_name = mount.name
+    return updated, rotated_name

@@ -1,4 +1,4 @@
-"""Puts volumes into the trash, finds its entries, and ends them. Pure; spec/volumes/trash.py defines the entries."""
+"""Puts volumes into the trash, and finds and deletes its entries. Pure; spec/volumes/trash.py defines them."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def has_entries(volume: Volume) -> bool:
 def all_entries(store: Store) -> list[Entry]:
     """Returns the entries, the newest first. Of two with one id, that within a volume in use comes first."""
     entries = (entry for volume in store.table(Volume).where(has_entries) for entry in entries_of(volume))
-    return sorted(entries, key=lambda entry: (-entry.since_unix_ms, entry.id, _remoteness(entry.volume)))
+    return sorted(entries, key=lambda entry: (-entry.since_unix_ms, entry.id, _preference_key(entry.volume)))
 
 
 def entries_with_id(store: Store, wanted_id: str) -> list[Entry]:
-    holders = sorted(store.table(Volume).grouped(_entry_ids, wanted_id), key=_remoteness)
+    holders = sorted(store.table(Volume).grouped(_entry_ids, wanted_id), key=_preference_key)
     return [entry for volume in holders for entry in entries_of(volume) if entry.id == wanted_id]
 
 
@@ -49,7 +49,7 @@ def entries_of_app(store: Store, tenant: str, app: str) -> list[Entry]:
 
 
 def removal_of(app: App) -> str:
-    """Returns the id under which the data go to the trash that the app's present deploy or its removal gives up."""
+    """Returns the trash id for the data that the app's current deploy, or its removal, gives up."""
     return removal_id(f"{app.meta.id}/{app.generation}")
 
 
@@ -78,7 +78,7 @@ def mark_removed(draft: Draft, volume: Volume, cause: Cause = Trashed.CAUSE_REMO
 
 
 def put_in_trash(draft: Draft, volume: Volume, record: Trashed) -> None:
-    """Frees the name of a volume, in place. Its folder stays where it is, so its host need not be up."""
+    """Moves a volume to the trash in place, which frees its name. Its folder stays, so its host need not be up."""
     draft.require_feature_level(TRASH_LEVEL)
     volume.trash.CopyFrom(record)
     volume.settings.CopyFrom(settings_of(volume))
@@ -107,9 +107,13 @@ def settings_of(volume: Volume) -> VolumeSettings:
 def added_entry_id(draft: Draft, volume_id: str) -> str:
     """Returns the id of the entry that the draft makes of a volume's data or of a snapshot; empty if there is none."""
     before, after = (source.get(Volume, volume_id) or Volume() for source in (draft.store, draft))
-    known, records = ([volume.trash, *(snapshot.trash for snapshot in volume.snapshots)] for volume in (before, after))
+    old_records, records = (
+        [volume.trash, *(snapshot.trash for snapshot in volume.snapshots)] for volume in (before, after)
+    )
     return (
-        next((record.id for record in records if record.id and record not in known), "") if has_held_data(after) else ""
+        next((record.id for record in records if record.id and record not in old_records), "")
+        if has_held_data(after)
+        else ""
     )
 
 
@@ -117,7 +121,7 @@ def is_being_read(store: Store, entry: Entry) -> bool:
     """Returns whether the entry, or one within it, is being restored."""
     if entry.snapshot is not None and entry.snapshot.id == entry.volume.restore.snapshot.id:
         return True
-    ids = {part.id for part in entries_of(entry.volume)} if entry.is_whole else {entry.id}
+    ids = {inner_entry.id for inner_entry in entries_of(entry.volume)} if entry.is_whole else {entry.id}
     return any(volume.refill.entry_id in ids for volume in unfiltered(store).table(Volume).where(is_refilling))
 
 
@@ -126,7 +130,7 @@ def is_refilling(volume: Volume) -> bool:
 
 
 def editable_entry(draft: Draft, entry: Entry) -> Entry | None:
-    """Returns the entry within the draft's own copy of its volume; None if the draft has ended it."""
+    """Returns the entry within the draft's editable copy of its volume; None if the draft has removed it."""
     if draft.get(Volume, entry.volume.meta.id) is None:
         return None
     return next((other for other in entries_of(draft.edit(entry.volume)) if other.id == entry.id), None)
@@ -140,8 +144,8 @@ def end_entry(draft: Draft, stored: Entry, why: Trashed.End.ValueType) -> None:
         or (entry := editable_entry(draft, stored)) is None
     ):
         return
-    for part in entries_of(entry.volume) if entry.is_whole else [entry]:
-        part.record.end = why
+    for inner_entry in entries_of(entry.volume) if entry.is_whole else [entry]:
+        inner_entry.record.end = why
     if entry.is_whole:
         entry.volume.removing = True
     elif entry.snapshot is not None:
@@ -156,7 +160,7 @@ def keeps_secret(draft: Draft, file_id: str) -> bool:
     )
 
 
-def _remoteness(volume: Volume) -> tuple[bool, bool]:
+def _preference_key(volume: Volume) -> tuple[bool, bool]:
     return in_trash(volume), volume.trash.foreign
 
 

@@ -35,17 +35,17 @@ def all_unused(store: Store) -> Iterator[Found]:
 
 def set_aside(store: Store) -> dict[str, list[Found]]:
     """Returns the folders that were set aside for a copy or a move of their volume, by volume id."""
-    found: dict[str, list[Found]] = {}
+    folders_by_volume: dict[str, list[Found]] = {}
     for node in sorted(unfiltered(store).table(Node).where(_has_unused), key=lambda node: node.meta.name):
         for data in (folder for folder in node.description.storage.unused if folder.set_aside_of):
-            found.setdefault(data.set_aside_of, []).append((node, data))
-    return found
+            folders_by_volume.setdefault(data.set_aside_of, []).append((node, data))
+    return folders_by_volume
 
 
-def format_set_aside(name: str, found: list[Found]) -> tuple[str, str]:
+def format_set_aside(name: str, folders: list[Found]) -> tuple[str, str]:
     """Returns the message and the advice for data that were set aside."""
     return (
-        f"other data of volume {name} were set aside in {places_text(found)}",
+        f"other data of volume {name} were set aside in {places_text(folders)}",
         f"to use them, pass a tar archive of its folder `data`, or of that in its mounted `image`, to `fairway volume "
         f"import {name} --replace`. If they are no longer needed, delete the folder",
     )
@@ -58,11 +58,11 @@ def intended_volume(store: Store, data: UnusedData) -> Volume | None:
 
 
 def by_volume(store: Store) -> dict[str, list[Found]]:
-    found: dict[str, list[Found]] = {}
+    folders_by_volume: dict[str, list[Found]] = {}
     for node, data in all_unused(store):
         if (volume := intended_volume(store, data)) is not None:
-            found.setdefault(volume.meta.id, []).append((node, data))
-    return found
+            folders_by_volume.setdefault(volume.meta.id, []).append((node, data))
+    return folders_by_volume
 
 
 def matching_name(store: Store, tenant: str, app: str, name: str) -> list[Found]:
@@ -70,27 +70,27 @@ def matching_name(store: Store, tenant: str, app: str, name: str) -> list[Found]
     volume = unfiltered(store).table(Volume).unique("name", (tenant, app, name))
     if volume is not None:
         return by_volume(store).get(volume.meta.id, [])
-    unknown = ((node, data) for node, data in all_unused(store) if intended_volume(store, data) is None)
-    return [folder for folder in unknown if (tenant, app, name) == (DEFAULT_TENANT, folder[1].app, folder[1].name)]
+    unmatched = ((node, data) for node, data in all_unused(store) if intended_volume(store, data) is None)
+    return [folder for folder in unmatched if (tenant, app, name) == (DEFAULT_TENANT, folder[1].app, folder[1].name)]
 
 
-def places_text(found: Iterable[Found]) -> str:
-    return names_text([f"{data.path} on {node.meta.name}" for node, data in found], "folders")
+def places_text(folders: Iterable[Found]) -> str:
+    return names_text([f"{data.path} on {node.meta.name}" for node, data in folders], "folders")
 
 
-def adoption_advice(name: str, found: list[Found]) -> str:
+def adoption_advice(name: str, folders: list[Found]) -> str:
     return (
-        f"to use them, stop its services and run `fairway volume adopt {name} {found[0][0].meta.name}`, which deletes "
-        "nothing. If they are no longer needed, delete them from the trash"
+        f"to use them, stop its services and run `fairway volume adopt {name} {folders[0][0].meta.name}`, which "
+        "deletes nothing. If they are no longer needed, delete them from the trash"
     )
 
 
-def problem_of(volume: Volume, found: list[Found]) -> VolumeProblem:
+def problem_of(volume: Volume, folders: list[Found]) -> VolumeProblem:
     return VolumeProblem(
         kind=UNUSED_DATA,
         level=VolumeProblem.LEVEL_WARNING,
-        message=f"other data of it lie unused in {places_text(found)}",
-        advice=adoption_advice(full_name(volume), found),
+        message=f"other data of it lie unused in {places_text(folders)}",
+        advice=adoption_advice(full_name(volume), folders),
     )
 
 

@@ -26,7 +26,7 @@ from spec.volumes.trash import is_named
 
 M = TypeVar("M", bound=Message)
 
-PENDING_TASKS_MAX = 1_000  # beyond the quota of an isolated tenant: each is stored, and examined in every plan
+PENDING_TASKS_MAX = 1_000  # how far an isolated tenant may exceed its task quota; every plan examines these tasks
 
 
 class TenantObjects:
@@ -39,7 +39,7 @@ class TenantObjects:
         self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
 
     def of(self, tenant: str) -> TenantObjects:
-        """Returns the holdings of another tenant, without scanning the store again."""
+        """Returns the objects of another tenant, without scanning the store again."""
         other = copy(self)
         other.tenant = tenant
         return other
@@ -83,7 +83,7 @@ def disk_refusal(store: Store, tenant: str, more_bytes: int) -> str:
     return excess(tenant, quota_of(store, tenant), "disk_bytes", used, used + more_bytes)
 
 
-def _tasks_asked_for(owned: TenantObjects) -> int:
+def _requested_task_count(owned: TenantObjects) -> int:
     specs = (service.spec for service in owned.all(objects.Service) if not is_leaving(service))
     return sum(min(tasks_max(spec), spec.job.parallelism or REPLICAS_MAX) for spec in specs)
 
@@ -118,7 +118,7 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
     name = tenant.meta.name
     quota = tenant.quota
     for change in changes:
-        for problem in _uncountable(tenant, change.before, change.after):
+        for problem in _missing_limit_problems(tenant, change.before, change.after):
             raise Refused(problem, Kind.EXHAUSTED)
     if quota.HasField("store_bytes") and (added := sum(map(added_bytes, changes))) > 0:
         used = stored_bytes(store, name)
@@ -137,17 +137,17 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
         and quota.HasField("tasks")
         and any(isinstance(change.after, objects.Service) for change in changes)
     ):
-        asked = _tasks_asked_for(after)
-        if asked > quota.tasks + PENDING_TASKS_MAX and asked > _tasks_asked_for(before):
+        task_count = _requested_task_count(after)
+        if task_count > quota.tasks + PENDING_TASKS_MAX and task_count > _requested_task_count(before):
             raise Refused(
-                f"the services of tenant {name} would ask for {asked} tasks, but its quota allows {quota.tasks}, "
+                f"the services of tenant {name} would ask for {task_count} tasks, but its quota allows {quota.tasks}, "
                 f"and at most {PENDING_TASKS_MAX} more can be pending; an admin raises it with "
-                f"`fairway quota set {name} --tasks {asked}`",
+                f"`fairway quota set {name} --tasks {task_count}`",
                 Kind.EXHAUSTED,
             )
 
 
-def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
+def _missing_limit_problems(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
     """Yields a problem for each missing limit or size, without which an object could use any amount uncounted."""
     name = tenant.meta.name
     quota = tenant.quota
@@ -164,14 +164,14 @@ def _uncountable(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[st
         return
     service = f"service {after.app}/{after.meta.name}"
     resources = spec.resources
-    for what, key, limited, limit in (
+    for resource, key, has_quota, limit in (
         ("CPU", "cpus", quota.HasField("cpu_limit_millis"), resources.cpu_limit_millis),
         ("memory", "memory", quota.HasField("memory_limit_bytes"), resources.memory_limit_bytes),
     ):
-        if limited and not limit:
+        if has_quota and not limit:
             yield (
-                f"tenant {name} has a quota of {what} limits, so {service} needs one: set "
-                f"deploy.resources.limits.{key}, or ask an admin for a default (--default-{what.lower()})"
+                f"tenant {name} has a quota of {resource} limits, so {service} needs one: set "
+                f"deploy.resources.limits.{key}, or ask an admin for a default (--default-{resource.lower()})"
             )
     if quota.HasField("devices") and any(not device.count and not device.names for device in resources.devices):
         yield f"tenant {name} has a quota of GPUs, so {service} must ask for a number of them rather than for all"

@@ -23,19 +23,19 @@ def without_variables(spec: objects.ServiceSpec) -> objects.ServiceSpec:
 
 
 def variable_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
-    """Describes the changes to the variables of two opened containers, by name only."""
-    was = _values_by_name(before)
-    now = _values_by_name(after)
+    """Describes the changes to the variables of two unsealed specs, by name only."""
+    old = _values_by_name(before)
+    new = _values_by_name(after)
     return [
-        f"environment {name} {'added' if name not in was else 'removed' if name not in now else 'changed'}"
-        for name in sorted(was.keys() | now.keys())
-        if was.get(name) != now.get(name)
+        f"environment {name} {'added' if name not in old else 'removed' if name not in new else 'changed'}"
+        for name in sorted(old.keys() | new.keys())
+        if old.get(name) != new.get(name)
     ]
 
 
 def _values_by_name(spec: objects.ServiceSpec) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {}
+    values: dict[str, list[str]] = {}
     for holder in holders_in(spec.container):
         for name, value in holder.environment.items():
-            found.setdefault(name, []).append(value)
-    return found
+            values.setdefault(name, []).append(value)
+    return values

@@ -28,19 +28,21 @@ class Group:
         self.node_id = first.node_id
         self.home = nodes.get(first.node_id)
         self.services: dict[str, objects.Service] = {}
-        found = {first.meta.id: first}
-        waiting = [first]
-        while waiting:
-            for service, together in users_of(draft, waiting.pop()):
+        members = {first.meta.id: first}
+        queue = [first]
+        while queue:
+            for service, mounted_volumes in users_of(draft, queue.pop()):
                 self.services[service.meta.id] = service
-                more = [other for other in together if other.meta.id not in found and other.node_id == self.node_id]
-                found.update((other.meta.id, other) for other in more)
-                waiting += more
-        self.ids = sorted(found)
+                new_members = [
+                    other for other in mounted_volumes if other.meta.id not in members and other.node_id == self.node_id
+                ]
+                members.update((other.meta.id, other) for other in new_members)
+                queue += new_members
+        self.ids = sorted(members)
         stored = draft.store.table(objects.Task).by("node", self.node_id)
         tasks = {task.meta.id: task for other in stored if (task := draft.get(objects.Task, other.meta.id)) is not None}
         tasks |= {task.meta.id: task for service_id in self.services for task in draft.tasks_of(service_id)}
-        self.tasks = [task for task in tasks.values() if any(uses(task, volume) for volume in found.values())]
+        self.tasks = [task for task in tasks.values() if any(uses(task, volume) for volume in members.values())]
 
     @property
     def volumes(self) -> list[Volume]:
@@ -75,9 +77,9 @@ class Group:
             copy = copy_on(volume, target.meta.id)
             if copy is None and pool:
                 copy = volume.copies.add(id=self._draft.new_id(), node_id=target.meta.id, pool=pool)
-            had = copy.taken_unix_ms if copy is not None else 0
+            copied_unix_ms = copy.taken_unix_ms if copy is not None else 0
             volume.move.CopyFrom(
-                VolumeMove(id=self._draft.new_id(), node_id=target.meta.id, drain=drain, copied_unix_ms=had)
+                VolumeMove(id=self._draft.new_id(), node_id=target.meta.id, drain=drain, copied_unix_ms=copied_unix_ms)
             )
             volume.ClearField("failure")
 
@@ -101,7 +103,7 @@ class Group:
                 old.current = True
                 volume.copies.append(old)
             grant(volume, target, pool)
-        self._leave_memory()
+        self._unbind_memory_volumes()
 
     def has_data(self, node_id: str) -> bool:
         """Returns whether that host could take over."""
@@ -114,9 +116,9 @@ class Group:
     def fail_over(self, target: Node) -> None:
         """Fails over to a host that has the data. The old host's tasks count as ended from then on."""
         draft = self._draft
-        name = self.home.meta.name if self.home is not None else "a removed host"
+        old_host_name = self.home.meta.name if self.home is not None else "a removed host"
         for volume in map(draft.edit, self.volumes):
-            failover = Failover(unix_ms=draft.now_unix_ms, from_node=name, to_node=target.meta.name)
+            failover = Failover(unix_ms=draft.now_unix_ms, from_node=old_host_name, to_node=target.meta.name)
             pool = ""
             if (copy := copy_on(volume, target.meta.id)) is not None:
                 pool = copy.pool
@@ -131,8 +133,8 @@ class Group:
         for task in map(draft.edit, self.holders):
             task.fenced = True
             if not ended(task):
-                mark_lost(task, f"{name} has lost its volumes")
-        self._leave_memory()
+                mark_lost(task, f"{old_host_name} has lost its volumes")
+        self._unbind_memory_volumes()
 
     def _set_aside(self, volume: Volume) -> str:
         draft = self._draft
@@ -157,7 +159,7 @@ class Group:
         draft.pools.take(lost.node_id, lost.pool, lost, 0)  # it has the room that the volume had
         return draft.create(lost).meta.name
 
-    def _leave_memory(self) -> None:
+    def _unbind_memory_volumes(self) -> None:
         for volume in self._all():
             if volume.storage.driver == MEMORY and volume.node_id:
                 unbind(self._draft.edit(volume), self._draft.new_id)
@@ -177,11 +179,12 @@ def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, li
     for service in (*table.by("app", app), *others):
         spec = spec_for(service, volume)
         stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
-        together = [draft.get(Volume, volume.meta.id) or volume for volume in stored if volume is not None]
-        if any(service.meta.id == volume.meta.id for service in together):
-            yield service, together
+        mounted_volumes = [draft.get(Volume, volume.meta.id) or volume for volume in stored if volume is not None]
+        if any(mounted.meta.id == volume.meta.id for mounted in mounted_volumes):
+            yield service, mounted_volumes
 
 
 def is_template(draft: Draft, volume: Volume) -> bool:
-    own = any(has_own_volumes(service.spec) for service, _ in users_of(draft, volume))
-    return own and not volume.node_id and not volume.meta.name.rpartition(".")[2].isdecimal()
+    """Returns whether the volume is only the template from which per-slot volumes are created."""
+    is_per_slot = any(has_own_volumes(service.spec) for service, _ in users_of(draft, volume))
+    return is_per_slot and not volume.node_id and not volume.meta.name.rpartition(".")[2].isdecimal()

@@ -29,9 +29,9 @@ def spec_of_slot(spec: objects.ServiceSpec, slot: int) -> objects.ServiceSpec:
     """Returns the service's spec as it is for the tasks of one slot."""
     if not has_own_volumes(spec) or not any(named_mounts(spec)):
         return spec
-    own = deepcopy(spec)
-    add_slot_to_volumes(own, slot)
-    return own
+    slot_spec = deepcopy(spec)
+    add_slot_to_volumes(slot_spec, slot)
+    return slot_spec
 
 
 def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, objects.Node]) -> objects.Volume | None:
@@ -47,8 +47,8 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
         template = table.unique("name", (task.meta.tenant, task.app, template_name))
         if template is None:
             return None
-        if why := own_volume_refusal(draft, template):
-            raise Refused(why, Kind.EXHAUSTED)
+        if reason := own_volume_refusal(draft, template):
+            raise Refused(reason, Kind.EXHAUSTED)
         meta = objects.Meta(id=draft.new_id(), name=name, tenant=template.meta.tenant, labels=template.meta.labels)
         meta.created_unix_ms = draft.now_unix_ms
         meta.format = template.meta.format
@@ -62,7 +62,7 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
             )
         )
     if volume.node_id and volume.node_id not in nodes and is_global(spec_of(task)) and not needs_claim(volume):
-        draft.edit(volume).node_id = ""  # the host is gone with what it held, and another has its ordinal
+        draft.edit(volume).node_id = ""  # the host and its data are gone, and another host has its ordinal
     return draft.get(objects.Volume, volume.meta.id)
 
 
@@ -81,8 +81,8 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     """Gives a volume its first host, in place. Raises Refused (NOT_POSSIBLE)."""
     if volume.search.restored:
         check_data_not_missing(volume)
-    if why := host_refusal(node, volume.meta.tenant):
-        raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {why}", Kind.NOT_POSSIBLE)
+    if reason := host_refusal(node, volume.meta.tenant):
+        raise Refused(f"volume {full_name(volume)}: {node.meta.name} is {reason}", Kind.NOT_POSSIBLE)
     if not needs_claim(volume):
         volume.node_id = node.meta.id
         volume.problem = ""
@@ -96,8 +96,12 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
 
 def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
     """Returns the volumes that are being created from this one's snapshots."""
-    beside = (other for other in store.table(objects.Volume).by("node", volume.node_id) if not other.created)
-    return [other for other in beside if other.source.volume_id == volume.meta.id and other.source.HasField("snapshot")]
+    uncreated_volumes = (other for other in store.table(objects.Volume).by("node", volume.node_id) if not other.created)
+    return [
+        other
+        for other in uncreated_volumes
+        if other.source.volume_id == volume.meta.id and other.source.HasField("snapshot")
+    ]
 
 
 def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
@@ -131,8 +135,8 @@ def check_data_not_missing(volume: objects.Volume) -> None:
 
 def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_way: str = "") -> None:
     """Raises Refused (NOT_POSSIBLE) where one of the tasks mounts it."""
-    present = (task for task in tasks if not gone(task) and not task.fenced)
-    users = sorted({f"{task.app}/{task.service}" for task in present if uses(task, volume)})
+    live_tasks = (task for task in tasks if not gone(task) and not task.fenced)
+    users = sorted({f"{task.app}/{task.service}" for task in live_tasks if uses(task, volume)})
     if users:
         raise Refused(
             f"volume {full_name(volume)} is in use by {', '.join(users)}; stop what uses it first: "

@@ -11,7 +11,7 @@ from proto.webhooks_pb2 import Webhook
 from raft.store import Store
 from spec.webhooks import AUDIT, address_problem, level_for
 
-TENANT_WEBHOOKS_MAX = 10  # beside those of the cluster, so that no tenant takes another's place
+TENANT_WEBHOOKS_MAX = 10  # per tenant, apart from the cluster's limit, so that no tenant crowds out another
 INSIDE = "{} is an address of the cluster itself, to which a tenant's webhook sends nothing"
 
 
@@ -19,10 +19,8 @@ def plan_webhook(draft: Draft, webhook: Webhook) -> None:
     """Creates a webhook. Raises Refused if a tenant has too many, or may not reach its host."""
     if webhook.confined:
         tenant = tenant_of(webhook)
-        if (
-            sum(existing.confined and tenant_of(existing) == tenant for existing in draft.store.table(Webhook))
-            >= TENANT_WEBHOOKS_MAX
-        ):
+        count = sum(existing.confined and tenant_of(existing) == tenant for existing in draft.store.table(Webhook))
+        if count >= TENANT_WEBHOOKS_MAX:
             raise Refused(f"tenant {tenant} has {TENANT_WEBHOOKS_MAX} webhooks already; remove one", Kind.EXHAUSTED)
         if problem := tenant_host_problem(draft.store, webhook.host):
             raise Refused(f"webhook {webhook.meta.name}: {problem}", Kind.DENIED)
